@@ -177,7 +177,8 @@ func TestDrainIsFollowed(t *testing.T) {
 	r.awaitText(t, "1 pod left")
 
 	r.visit(t, "/apps/default/web")
-	r.await(t, `document.querySelector('.crumb').innerText.includes('leaving a draining node')`)
+	r.awaitBadge(t, api.StateWaiting)
+	r.awaitText(t, "node w1 is draining")
 	r.visit(t, "/nodes/w1")
 
 	setDrain(&api.Drain{Deadline: "1s"})

@@ -97,7 +97,7 @@ func testReleases(t *testing.T, r *runningConsole, c *client.Client) {
 	// The headline and the history have the same number for the release that was aborted.
 	r.visit(t, "/apps/default/web?tab=history")
 	r.await(t, `(number => number && [...document.querySelectorAll('.why .head')].some(
-		head => head.innerText.match(/\d+/)?.[0] === number && head.innerText.includes('rolled back')
+		head => head.innerText.match(/\d+/)?.[0] === number && head.innerText.includes('aborted and rolled back')
 	))(document.querySelector('.title').innerText.match(/(\d+) (failed|was)/)?.[1])`)
 
 	r.visit(t, "/apps/default/web?tab=logs")
@@ -110,6 +110,10 @@ func testReleases(t *testing.T, r *runningConsole, c *client.Client) {
 	startCanary(t, c, "web", "web:3")
 	r.awaitText(t, "web:1 → web:3")
 	confirm("Promote canary", "The next terraform apply changes nothing", "web:3")
+
+	// No finding blames the app, so only its history offers the way back.
+	r.visit(t, "/apps/default/web")
+	r.await(t, shownActions+` === 'Restart'`)
 
 	r.visit(t, "/apps/default/web?tab=history")
 	r.await(t, `/^image += "web:1"/.test(document.querySelector('.back + pre')?.innerText)`)
@@ -127,7 +131,7 @@ func awaitNoUndo(t *testing.T, r *runningConsole, name string) {
 	t.Helper()
 
 	r.await(t, `(performance.clearResourceTimings(), true)`)
-	r.visit(t, "/apps/default/"+name)
+	r.visit(t, "/apps/default/"+name+"?tab=history")
 	r.await(t, `performance.getEntriesByName(location.origin + '/console/can-undo').length > 0`)
 	r.await(t, `new Promise(done => requestAnimationFrame(() => setTimeout(done, 0, true)))`)
 	r.await(t, shownActions+` === 'Restart'`)
@@ -198,8 +202,39 @@ func testPause(t *testing.T, r *runningConsole, c *client.Client) {
 
 	create(t, c, api.Apps, newApp("next", "web:1"))
 	publish(t, c, "next")
+	create(t, c, api.Volumes, &api.Volume{Meta: named("cache"), Spec: api.VolumeSpec{Size: "16Mi"}})
+	create(t, c, api.Jobs, &api.Job{
+		Meta: named("nightly"),
+		Spec: api.JobSpec{Image: "report:1", Schedule: "0 3 * * *"},
+	})
 	startCanary(t, c, "next", "web:2")
+
+	const nextRun = `document.querySelector('[data-title="Next run"]')?.innerText`
+
+	r.visit(t, "/jobs?filter=nightly")
+	r.await(t, nextRun)
+
 	setPaused(true)
+	r.await(t, nextRun+` === ''`)
+
+	r.responses.Store("/v1/usage/history?since=24h", api.UsageHistory{
+		Namespaces: []api.NamespaceUsage{{Namespace: api.DefaultNamespace}},
+		Apps:       []api.AppUsage{},
+	})
+
+	for _, path := range []string{
+		"/", "/namespaces", "/namespaces/default", "/usage?since=24h", "/volumes", "/volumes/default/cache",
+		"/jobs/default/nightly",
+	} {
+		r.visit(t, path)
+		r.await(t, `/is paused since \d\d:\d\d.*clusterd resume/s.test(document.body.innerText)`)
+		r.await(t, `!document.body.innerText.includes('Run now')`)
+	}
+
+	r.awaitState(t, "/namespaces", api.DefaultNamespace, api.StatePaused)
+	r.search(t, "namespace/default")
+	r.await(t, `document.querySelector('#result-0 .badge')?.dataset.state === 'paused'`)
+	r.press(t, "\r")
 
 	paths := []string{"/", "/apps", "/apps/default/next", "/services/default/next", "/routes/default/next"}
 
@@ -207,7 +242,7 @@ func testPause(t *testing.T, r *runningConsole, c *client.Client) {
 		r.visit(t, path)
 		r.await(t, `document.querySelector('.badge[data-state=paused]') && `+
 			`!document.querySelector('[data-status=loading], .actions button') && `+
-			`!/0 of 0|0\/0|canary (is|waits)|Rolling out/i.test(document.body.innerText)`)
+			`!/0 of 0|0\/0|[Cc]anary (is|waits)|Rolling out/.test(document.body.innerText)`)
 	}
 
 	setPaused(false)
@@ -532,7 +567,7 @@ func testVolumeURLAndQuota(t *testing.T, r *runningConsole, c *client.Client) {
 	r.await(t, listed+` === 'default/uploads'`)
 
 	r.click(t, "default/uploads")
-	r.await(t, `/Full\s+\d+%/.test(document.body.innerText)`)
+	r.await(t, `/Full\s+not measured/.test(document.body.innerText)`) // a simulated node measures nothing
 
 	r.visit(t, "/")
 	r.await(t, `document.querySelector('[aria-label=Apps] a[href="https://wiki.example.com"]')`)

@@ -25,26 +25,22 @@ const (
 	maxStatusInterval = 5 * time.Second
 )
 
-// problemSummary is a problem with the fields by which pages find and sort rows.
-type problemSummary struct {
-	api.Finding
+// findingSummary is a problem or note with the fields by which pages find and sort rows.
+type findingSummary struct {
+	describedFinding
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name"`
+}
+
+func summarizeFinding(id string, f api.Finding) findingSummary {
+	return findingSummary{describedFinding: describe(f), UID: id, Namespace: f.Object.Namespace, Name: f.Object.Name}
 }
 
 // stateSummary is the state of an object. Its UID is the reference of the object, such as app/shop/web.
 type stateSummary struct {
 	api.ObjectState
 	UID string `json:"uid"`
-}
-
-// noteSummary is a note with the fields by which pages find and sort rows.
-type noteSummary struct {
-	api.Finding
-	UID       string `json:"uid"`
-	Namespace string `json:"namespace,omitempty"`
-	Name      string `json:"name"`
 }
 
 // statusRows are the rows of a feed that come from the status.
@@ -112,8 +108,7 @@ func (f *feed) putStatus(status api.ClusterStatus, revision int64) {
 
 	for _, p := range status.Problems {
 		id := p.Object.String() + "/" + string(p.Reason)
-		row := problemSummary{Finding: p, UID: id, Namespace: p.Object.Namespace, Name: p.Object.Name}
-		rows[rowKey{kind: problemRows, id: id}] = row
+		rows[rowKey{kind: problemRows, id: id}] = summarizeFinding(id, p)
 		isPassive = isPassive || p.Reason == api.ReasonClusterPassive
 	}
 
@@ -124,8 +119,7 @@ func (f *feed) putStatus(status api.ClusterStatus, revision int64) {
 
 	for _, n := range status.Notes {
 		id := n.Object.String() + "/" + n.Message
-		row := noteSummary{Finding: n, UID: id, Namespace: n.Object.Namespace, Name: n.Object.Name}
-		rows[rowKey{kind: noteRows, id: id}] = row
+		rows[rowKey{kind: noteRows, id: id}] = summarizeFinding(id, n)
 	}
 
 	for ref, seenAt := range f.status.unchecked {

@@ -178,7 +178,7 @@ func TestStateIsTheSameEverywhere(t *testing.T) {
 		{"services", "db", api.StateFailing},
 		{"routes", "web", api.StateHealthy},
 		{"routes", "typo", api.StateFailing},
-		{"routes", "db", api.StateWaiting}, // until the request of a visitor fails
+		{"routes", "db", api.StateFailing},
 		{"volumes", "unused", api.StateWaiting},
 		{"volumes", "web-data", api.StateFailing},
 		{"nodes", "w1", api.StateHealthy},

@@ -231,29 +231,28 @@ type volumeSummary struct {
 	summary
 	Phase  api.VolumePhase `json:"phase"`
 	Node   string          `json:"node,omitempty"`
-	Size   int64           `json:"size"` // bytes
 	UsedBy []string        `json:"used_by,omitempty"`
 
-	UsedPercent *int `json:"used_percent,omitempty"` // of its space or its inodes; nil if that is not measured
+	Size         int64  `json:"size"`                   // in bytes
+	DeclaredSize int64  `json:"declared_size"`          // more than Size while the volume waits to grow
+	Usage        string `json:"usage,omitempty"`        // such as "67% of inodes"; empty if it is not measured
+	UsedPercent  int    `json:"used_percent,omitempty"` // the number in Usage
 
 	HasBackup  bool      `json:"has_backup,omitempty"`
 	BackedUpAt time.Time `json:"backed_up_at,omitzero"`
 }
 
 func summarizeVolume(v *api.Volume) any {
-	var usedPercent *int
-	if data := v.Status.Data; data.Size != "" {
-		usedPercent = new(max(data.SpacePercent, data.InodesPercent))
-	}
-
 	return volumeSummary{
 		summary: newSummary(&v.Meta, v.Status.Reason, v.Status.Message),
 		Phase:   v.Status.Phase,
 		Node:    v.Status.Node,
-		Size:    v.Effective.Size.Bytes(),
 		UsedBy:  v.Status.UsedBy,
 
-		UsedPercent: usedPercent,
+		Size:         api.VolumeSize(v).Bytes(),
+		DeclaredSize: v.Effective.Size.Bytes(),
+		Usage:        v.Status.Data.DescribeUsage(),
+		UsedPercent:  max(v.Status.Data.SpacePercent, v.Status.Data.InodesPercent),
 
 		HasBackup:  v.Effective.Backup.IsEnabled(),
 		BackedUpAt: v.Status.Backup.LastGood.Time,

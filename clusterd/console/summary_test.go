@@ -49,6 +49,26 @@ func TestJobShowsItsLastRealRunAndNoNextOneWhileSuspended(t *testing.T) {
 	}
 }
 
+func TestVolumeHasItsRealSizeAndOnlyAMeasuredUsage(t *testing.T) {
+	for name, tc := range map[string]struct {
+		data  api.VolumeData
+		size  int64
+		usage string
+	}{
+		"not created":   {api.VolumeData{}, 400 << 20, ""},
+		"not measured":  {api.VolumeData{Size: "400Mi"}, 400 << 20, ""},
+		"waits to grow": {api.VolumeData{Size: "200Mi", SpacePercent: 84, InodesPercent: 1}, 200 << 20, "84%"},
+		"many files":    {api.VolumeData{Size: "400Mi", SpacePercent: 1, InodesPercent: 67}, 400 << 20, "67% of inodes"},
+	} {
+		spec := api.VolumeSpec{Size: "400Mi"}
+		volume := &api.Volume{Spec: spec, Effective: spec, Status: api.VolumeStatus{Data: tc.data}}
+
+		if got := summarizeVolume(volume).(volumeSummary); got.Size != tc.size || got.Usage != tc.usage {
+			t.Errorf("%s: got %d bytes and %q, want %d and %q", name, got.Size, got.Usage, tc.size, tc.usage)
+		}
+	}
+}
+
 func TestBriefPodTellsWhetherItHasALogAndAShell(t *testing.T) {
 	for _, tc := range []struct {
 		phase            api.Phase

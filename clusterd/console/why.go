@@ -10,14 +10,18 @@ import (
 // describedExplanation is an explanation whose causes are described.
 type describedExplanation struct {
 	api.Explanation
-	Causes []describedCause `json:"causes,omitempty"`
+	Causes []describedFinding `json:"causes,omitempty"`
 }
 
-// describedCause is a cause with its facts in the words of clusterd why.
-type describedCause struct {
+// describedFinding is a finding with its facts in the words of clusterd why.
+type describedFinding struct {
 	api.Finding
 	Observed  []string `json:"observed,omitempty"`
 	OtherPods []string `json:"other_pods,omitempty"` // that have the same cause
+}
+
+func describe(f api.Finding) describedFinding {
+	return describedFinding{Finding: f, Observed: explain.ObservedLines(&f.Cause)}
 }
 
 // serveWhy passes on the explanation of an object, and describes its causes.
@@ -30,7 +34,7 @@ func (c *Console) serveWhy(w http.ResponseWriter, r *http.Request) {
 
 	described := describedExplanation{Explanation: x}
 	for _, same := range explain.GroupCauses(x.Causes) {
-		cause := describedCause{Finding: same[0], Observed: explain.ObservedLines(&same[0].Cause)}
+		cause := describe(same[0])
 		for _, other := range same[1:] {
 			cause.OtherPods = append(cause.OtherPods, other.Pod)
 		}

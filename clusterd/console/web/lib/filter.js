@@ -1,5 +1,4 @@
-import { words } from './format.js'
-import { findState } from './state.js'
+import { describeReason, findState } from './state.js'
 
 /** @import { Row } from './cluster.js' */
 
@@ -40,9 +39,10 @@ const splitFilter = filter => filter.toLowerCase().split(/\s+/).filter(Boolean)
  * @param {string} [printed] What the page shows of the object.
  */
 export function matchesFilter(kind, row, filter, printed = '') {
-  const { state, reason } = findState(kind, row)
+  const { state, reason, activity } = findState(kind, row)
   const labels = Object.entries(row.labels ?? {}).map(label => label.join('='))
-  const parts = [...listNames(kind, row), ...listValues(row), ...labels, state, reason, words(reason), printed]
+  const health = [state, activity, reason, describeReason(kind, row)]
+  const parts = [...listNames(kind, row), ...listValues(row), ...labels, ...health, printed]
   const all = parts.join(' ').toLowerCase()
 
   /** @type {Row} */

@@ -10,6 +10,7 @@ import { Age } from './time.js'
  * @property {string} state Such as healthy, progressing, waiting, paused, failing, deleting or unknown.
  * @property {string} [reason]
  * @property {string} [since]
+ * @property {string} [activity] What a degraded or failing object does meanwhile, such as waiting.
  */
 
 /**
@@ -43,10 +44,48 @@ function findLastState(kind, row) {
   const listed = cluster.states.get([kind, row.namespace, row.name].filter(Boolean).join('/'))
 
   // The list has no healthy objects. Those may still have a reason, such as sleeping.
-  const known = /** @type {State} */ (listed ?? { state: 'healthy', reason: row.reason })
+  return /** @type {State} */ (listed ?? { state: 'healthy', reason: row.reason })
+}
+
+/**
+ * isPaused reports whether the servers call an object or its namespace paused.
+ * @param {string} kind
+ * @param {Row} row
+ */
+export const isPaused = (kind, row) =>
+  [findLastState(kind, row), findLastState('namespace', { name: row.namespace })].some(
+    ({ state, activity }) => (activity ?? state) === 'paused',
+  )
+
+/**
+ * listFindings returns the problems or notes of one object.
+ * @param {'problems' | 'notes'} table
+ * @param {{ kind: string, namespace: string, name: string }} object
+ */
+export const listFindings = (table, { kind, namespace, name }) =>
+  cluster[table]
+    .all()
+    .filter(row => row.object.kind.toLowerCase() === kind && row.name === name && (row.namespace ?? '') === namespace)
+
+/**
+ * hasExpired reports whether the certificate of a route has ended.
+ * @param {Row} [certificate]
+ */
+export const hasExpired = certificate => Date.parse(certificate?.not_after) < Date.now()
+
+/**
+ * describeReason puts the reason of a state into words.
+ * @param {string} kind
+ * @param {Row} row
+ */
+export function describeReason(kind, row) {
+  const { reason } = findState(kind, row)
 
   // An app has this reason only while its pods are still on the node.
-  return kind === 'app' && known.reason === 'node_drained' ? { ...known, reason: 'leaving a draining node' } : known
+  if (kind === 'app' && reason === 'node_drained') return 'leaving a draining node'
+
+  // The reason stays the same after the end, so that its alert does not begin again.
+  return reason === 'certificate_expiring' && hasExpired(row.certificate) ? 'certificate expired' : words(reason)
 }
 
 /**
@@ -84,15 +123,16 @@ export const compareStates = kind => (a, b) => rankState(findState(kind, b)) - r
  * @param {{ kind: string, row: Row, hasAge?: boolean }} props
  */
 export function Badge({ kind, row, hasAge }) {
-  const { state, reason, since } = findState(kind, row)
+  const { state, reason, since, activity } = findState(kind, row)
   const age = html`<${Age} at=${since} />`
   const period = reason === 'restarted' ? html`${age} ago` : html`for ${age}`
 
   return html`
     <span class="state">
       <span class="badge" data-state=${state}>${words(state)}</span>
-      ${reason && reason !== state && html` <span class="soft">${words(reason)}</span>`}
+      ${reason && reason !== state && html` <span class="soft">${describeReason(kind, row)}</span>`}
       ${hasAge && since && html` <span class="soft">${period}</span>`}
+      ${activity && html` <span class="badge activity" data-state=${activity}>${activity}</span>`}
     </span>
   `
 }

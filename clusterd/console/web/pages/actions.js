@@ -1,9 +1,10 @@
 import { html, useState } from '../vendor/preact.js'
-import { can, cluster } from '../lib/cluster.js'
+import { can, cluster, getTable } from '../lib/cluster.js'
 import { shortImage, toSentence } from '../lib/format.js'
 import { useLoad } from '../lib/load.js'
-import { call } from '../lib/session.js'
-import { isCanary } from '../lib/state.js'
+import { call, objectPath } from '../lib/session.js'
+import { isCanary, isPaused, listFindings } from '../lib/state.js'
+import { param } from '../lib/ui.js'
 import { LogLink } from './logs.js'
 
 /** @import { Row } from '../lib/cluster.js' */
@@ -59,84 +60,113 @@ async function setIntent({ path }, intent) {
   return call('PUT', `${path}/intent`, object)
 }
 
+// The operations that have a button, by the kind of their object. They are named as the commands of the CLI.
+/** @type {Record<string, string[]>} */
+const knownOperations = { app: ['rollout promote', 'rollout abort', 'rollout undo', 'restart'], job: ['job run'] }
+
 /**
- * AppActions has what a person on call does with an app. They apply to the rollout that the page shows, and not to one
- * that has begun while the question was open.
+ * Operations has the buttons for the way out of a finding. The fix names the commands of all other operations.
+ * @param {{ object: Row, operations: string[], isNamed: boolean }} props
+ */
+export function Operations({ object: { kind: title, namespace, name }, operations, isNamed }) {
+  const kind = title.toLowerCase()
+  const known = operations.filter(operation => knownOperations[kind]?.includes(operation))
+  const row = known.length > 0 && can(`write ${kind}s`, namespace) && getTable(`${kind}s`).find(namespace, name)
+  const path = objectPath(`${kind}s`, namespace, name)
+  const { value: object } = useLoad(row && path, { keys: [row], interval: 60e3 })
+  if (!row || !object) return null
+
+  const view = { kind, namespace, name, path, object, row }
+
+  return html`
+    <span class="operations" data-object=${isNamed ? `${kind} ${name}:` : undefined}>
+      <${kind === 'app' ? AppButtons : JobActions} ...${view} operations=${known} />
+    </span>
+  `
+}
+
+/**
+ * AppActions has what a person on call does with an app.
  * @param {View} view
  */
 export function AppActions(view) {
-  const { namespace, name, object, row } = view
+  const { namespace, name, object } = view
   const { rollout = {}, pause } = object.status
-  const [sent, setSent] = useState({})
-  const isRolling = rollout.phase === 'in_progress'
-  const canUndo = useCanUndo(object, !isRolling && !pause?.since)
-  if (pause?.since) return null // nothing would happen until its namespace is resumed
 
-  // A restart would roll out the declared generation again, which has failed or is not proven yet.
-  const canRestart = !isRolling && rollout.phase !== 'paused'
+  // Beside the state, Roll back would read as advice. So an app without a problem has it only with its history.
+  const wantsUndo = listFindings('problems', view).length > 0 || param('tab') === 'history'
+  const canUndo = useCanUndo(object, wantsUndo && rollout.phase !== 'in_progress' && !pause?.since)
+  if (pause?.since) return null
+
+  const operations = knownOperations.app.filter(operation => operation !== 'rollout undo' || canUndo)
   const pods = cluster.pods.of(`app/${namespace}/${name}`).filter(pod => !pod.hasEnded)
   const running = pods.filter(pod => pod.isRunning)
   const pod = running.find(({ state }) => state === 'healthy') ?? running[0]
   const canary = pods.find(isCanary)
 
+  return html`
+    ${canary && html`<${LogLink} ...${view} params=${{ pod: canary.name }}>Log of the canary</${LogLink}>`}
+    <${AppButtons} ...${view} operations=${operations} />
+    ${pod && html`<${Shell} namespace=${namespace} name=${pod.name} />`}
+  `
+}
+
+/**
+ * AppButtons has the buttons of those operations that are possible now. They apply to the rollout that the page shows,
+ * and not to one that has begun while the question was open.
+ * @param {View & { operations: string[] }} props
+ */
+function AppButtons({ operations, ...view }) {
+  const { name, object, row } = view
+  const { rollout = {}, pause } = object.status
+  const [sent, setSent] = useState({})
+  if (pause?.since) return null // nothing would happen until its namespace is resumed
+
   // A decision of this page, and the next rollout in the feed, are known before the app has been read again.
   const intent = { ...object.status.intent, ...sent }
   const decide = (/** @type {Row} */ decision) => setIntent(view, decision).then(() => setSent(decision))
+  const isRolling = rollout.phase === 'in_progress'
   const isOpen = isRolling && intent.abort !== rollout.number && !(row?.rollout.number > rollout.number)
 
   const undo = (isDryRun = false) => call('POST', `/console/undo?dry_run=${isDryRun}`, object.meta)
 
-  const askToUndo = async () => describeUndo(object, await undo(true))
+  /** @type {Record<string, Row>} */
+  const buttons = {
+    'rollout promote': {
+      label: 'Promote canary',
+      isPossible: isOpen && rollout.held_since && intent.promote !== rollout.number,
+      ask: () => `Promote the canary of ${name}, and replace all other pods?\n\n${emptyPlan}`,
+      run: () => decide({ promote: rollout.number }),
+    },
+    'rollout abort': {
+      label: 'Abort',
+      isPossible: isOpen && !rollout.rollback_of,
+      ask: () => describeAbort(object),
+      run: () => decide({ abort: rollout.number }),
+    },
+    'rollout undo': {
+      label: 'Roll back',
+      isPossible: !isRolling,
+      ask: async () => describeUndo(object, await undo(true)),
+      run: undo,
+    },
+    restart: {
+      label: 'Restart',
+      // A restart would roll out the declared generation again, which has failed or is not proven yet.
+      isPossible: !isRolling && rollout.phase !== 'paused',
+      ask: () => describeRestart(object),
+      run: () => setIntent(view, { restart: new Date().toISOString() }),
+    },
+  }
 
-  return html`
-    ${canary && html`<${LogLink} ...${view} params=${{ pod: canary.name }}>Log of the canary</${LogLink}>`}
-    ${
-      isOpen &&
-      rollout.held_since &&
-      intent.promote !== rollout.number &&
-      html`
-        <${Action}
-          view=${view}
-          command="rollout promote"
-          ask=${() => `Promote the canary of ${name}, and replace all other pods?\n\n${emptyPlan}`}
-          run=${() => decide({ promote: rollout.number })}
-        >
-          Promote canary
-        </${Action}>
-      `
-    }
-    ${
-      isOpen &&
-      !rollout.rollback_of &&
-      html`
-        <${Action}
-          view=${view}
-          command="rollout abort"
-          ask=${() => describeAbort(object)}
-          run=${() => decide({ abort: rollout.number })}
-        >
-          Abort
-        </${Action}>
-      `
-    }
-    ${
-      canUndo && html`<${Action} view=${view} command="rollout undo" ask=${askToUndo} run=${undo}>Roll back</${Action}>`
-    }
-    ${
-      canRestart &&
-      html`
-        <${Action}
-          view=${view}
-          command="restart"
-          ask=${() => describeRestart(object)}
-          run=${() => setIntent(view, { restart: new Date().toISOString() })}
-        >
-          Restart
-        </${Action}>
-      `
-    }
-    ${pod && html`<${Shell} namespace=${namespace} name=${pod.name} />`}
-  `
+  return operations.map(command => {
+    const { label, isPossible, ask, run } = buttons[command]
+
+    return (
+      isPossible &&
+      html`<${Action} key=${command} view=${view} command=${command} ask=${ask} run=${run}>${label}</${Action}>`
+    )
+  })
 }
 
 /**
@@ -214,7 +244,9 @@ function describeRestart({ meta, effective: { update }, status: { rollout = {} }
 }
 
 /** @param {View} view */
-export const JobActions = view => html`
+export const JobActions = view =>
+  !isPaused('job', view.row ?? view) &&
+  html`
   <${Action}
     view=${view}
     command="job run"

@@ -5,12 +5,12 @@ import { Rows, useLimit } from '../lib/list.js'
 import { Notice, useLoad } from '../lib/load.js'
 import { moment } from '../lib/plot.js'
 import { objectPath } from '../lib/session.js'
-import { Badge, compareStates, findState } from '../lib/state.js'
+import { Badge, compareStates, findState, hasExpired } from '../lib/state.js'
 import { Age } from '../lib/time.js'
 import { ObjectLink, Panel } from '../lib/ui.js'
 import { JobActions, PodActions, Shell } from './actions.js'
 import { Pods } from './app.js'
-import { describeDevices, linkOf, nameColumn, renderFullness, stateColumn, sumPods } from './lists.js'
+import { describeDevices, describeSize, linkOf, nameColumn, renderFullness, stateColumn, sumPods } from './lists.js'
 import { LogLink, LogPreview, Logs } from './logs.js'
 import { DiskParts, Used, useMachines } from './machine.js'
 import { Declared, Events, ObjectPage, Requests } from './object.js'
@@ -85,7 +85,7 @@ function listAppsOn(node) {
   }
 
   for (const { object, waits_for } of cluster.states.values()) {
-    if (waits_for?.includes(node)) add(object.namespace, object.name)
+    if (object.kind === 'App' && waits_for?.includes(node)) add(object.namespace, object.name)
   }
 
   /** @type {Map<string, string[]>} */
@@ -287,7 +287,7 @@ function describeCertificate({ issuer, not_after, missing, temporary }) {
   if (temporary) return 'a temporary one, which browsers do not trust'
 
   const end = new Date(not_after)
-  const validity = end < new Date() ? 'expired on' : 'valid until'
+  const validity = hasExpired({ not_after }) ? 'expired on' : 'valid until'
   const without = missing ? `, without ${missing.join(', ')}` : ''
 
   return `from ${issuers[issuer]}, ${validity} ${end.toLocaleDateString()}${without}`
@@ -416,7 +416,7 @@ function VolumeNow({ namespace, name, object: volume, row }) {
       <${Panel} title="Data">
         <dl class="facts">
           <dt>Size</dt>
-          <dd>${row && bytes(row.size)}</dd>
+          <dd>${row && describeSize(row)}</dd>
           <dt>Full</dt>
           <dd>${row && renderFullness(row)}</dd>
           <dt>Driver</dt>

@@ -5,7 +5,7 @@ import { Notice, useLoad } from '../lib/load.js'
 import { Age } from '../lib/time.js'
 import { Copy, Origin, Panel } from '../lib/ui.js'
 import { ChangeList } from './changes.js'
-import { Causes } from './object.js'
+import { Finding } from './findings.js'
 import { PastProblems } from './problems.js'
 
 /** @import { Row } from '../lib/cluster.js' */
@@ -46,14 +46,11 @@ export function History({ namespace, name, object: app }) {
           key=${rollout.number}
           title=${nameRollout(rollout)}
           label=${`${nameRollout(rollout)}, rollout ${rollout.number}`}
-          note=${html`
-            <span class=${`chip ${phaseClasses[rollout.phase] ?? ''}`}>${words(rollout.phase)}</span>${' '}
-            <${Origin} origin=${rollout.origin} />
-          `}
+          note=${html`${renderPhase(rollout)} <${Origin} origin=${rollout.origin} />`}
           more=${html`<${Age} at=${rollout.started_at} />`}
           class="why"
         >
-          ${rollout.cause && html`<${Causes} causes=${[rollout.cause]} namespace=${namespace} />`}
+          ${rollout.cause && html`<${Finding} finding=${rollout.cause} namespace=${namespace} />`}
           ${declarations.value && renderChange(rollout, declarations.value[i], declarations.value[i + 1])}
           ${hasWayBack(rollout) && html`<${WayBack} attributes=${differences.value?.[i + 1]} />`}
         </${Panel}>
@@ -61,6 +58,15 @@ export function History({ namespace, name, object: app }) {
     )}
   `
 }
+
+/**
+ * renderPhase shows how far a rollout is. One that a user has aborted has not failed.
+ * @param {Row} rollout
+ */
+const renderPhase = ({ phase, cause }) =>
+  cause?.reason === 'aborted'
+    ? html`<span class="chip">aborted${phase === 'failed' ? '' : ` and ${words(phase)}`}</span>`
+    : html`<span class=${`chip ${phaseClasses[phase] ?? ''}`}>${words(phase)}</span>`
 
 /**
  * nameRollout tells a restart, a rollback and the like from the release of their generation.

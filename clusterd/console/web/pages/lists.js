@@ -3,9 +3,10 @@ import { cluster, getTable } from '../lib/cluster.js'
 import { bytes, plural, shortImage, toSentence, words } from '../lib/format.js'
 import { List } from '../lib/list.js'
 import { Notice, isComplete, useLoad } from '../lib/load.js'
-import { Badge, findState, rankState } from '../lib/state.js'
+import { Badge, findState, hasExpired, isPaused, rankState } from '../lib/state.js'
 import { Age } from '../lib/time.js'
 import { Meter, PodSquare } from '../lib/ui.js'
+import { Notes, listPauses } from './findings.js'
 import { Used, useMachines } from './machine.js'
 
 /** @import { Row } from '../lib/cluster.js' */
@@ -53,6 +54,7 @@ function ListPage({ kind, columns, noun = kind, hint = '', hasPages = true, load
   load ??= getTable(`${kind}s`).load()
 
   const rows = isComplete(load) && load.value
+  const namespaces = (load.value ?? []).map(row => (kind === 'namespace' ? row.name : row.namespace))
   const title = rows ? plural(rows.length, noun) : toSentence(`${noun}s`).slice(0, -1)
 
   return html`
@@ -67,6 +69,7 @@ function ListPage({ kind, columns, noun = kind, hint = '', hasPages = true, load
         link=${hasPages && linkOf(kind)}
       />
       ${children}
+      <${Notes} notes=${listPauses(namespaces)} />
     </section>
   `
 }
@@ -99,6 +102,12 @@ export const firstAppHint = 'The guide First app starts one, and so does cluster
 
 export const AppList = () => html`<${ListPage} kind="app" columns=${appColumns} hint=${firstAppHint} />`
 
+/**
+ * findNextRun returns when a job runs next. The schedule of a paused job goes on, but its runs are skipped.
+ * @param {Row} job
+ */
+const findNextRun = job => (isPaused('job', job) ? '' : (job.next ?? ''))
+
 /** @type {Column[]} */
 const jobColumns = [
   nameColumn,
@@ -109,7 +118,7 @@ const jobColumns = [
     ({ last }) => last?.started_at ?? '',
   ],
   ['Schedule', job => html`<code>${job.schedule}</code>`, job => job.schedule ?? ''],
-  ['Next run', job => job.next && new Date(job.next).toLocaleString(), job => job.next ?? ''],
+  ['Next run', job => findNextRun(job) && new Date(job.next).toLocaleString(), findNextRun],
   ageColumn,
 ]
 
@@ -228,7 +237,7 @@ const routeColumns = [
   ['Services', route => route.services?.join(', ')],
   [
     'Certificate expires',
-    ({ certificate }) => certificate && new Date(certificate.not_after).toLocaleDateString(),
+    ({ certificate: c }) => c && (hasExpired(c) ? 'expired on ' : '') + new Date(c.not_after).toLocaleDateString(),
     ({ certificate }) => certificate?.not_after ?? '',
   ],
   ageColumn,
@@ -240,16 +249,21 @@ export const RouteList = () => html`<${ListPage} kind="route" columns=${routeCol
  * renderFullness shows the used share of a volume's space or inodes, whichever is higher.
  * @param {Row} volume
  */
-export const renderFullness = ({ used_percent }) =>
-  used_percent === undefined
-    ? html`<span class="faint">not measured</span>`
-    : html`<${Meter} value=${used_percent} limit=${100} /> ${used_percent}%`
+export const renderFullness = ({ usage, used_percent }) =>
+  usage ? html`<${Meter} value=${used_percent} limit=${100} /> ${usage}` : html`<span class="faint">not measured</span>`
+
+/**
+ * describeSize returns the real size of a volume, and the declared one while it waits to grow.
+ * @param {Row} volume
+ */
+export const describeSize = ({ size, declared_size }) =>
+  bytes(size) + (declared_size > size ? `, declared ${bytes(declared_size)}` : '')
 
 /** @type {Column[]} */
 const volumeColumns = [
   nameColumn,
   stateColumn('volume'),
-  ['Size', volume => bytes(volume.size), volume => volume.size],
+  ['Size', describeSize, volume => volume.size],
   ['Full', renderFullness, volume => volume.used_percent ?? -1],
   ['Node', ({ node }) => node && html`<a href=${`/nodes/${node}`}>${node}</a>`, ({ node }) => node ?? ''],
   [
@@ -299,7 +313,7 @@ export const ImageList = () => html`
 `
 
 /** @type {Column[]} */
-const namespaceColumns = [nameColumn, ['Description', namespace => namespace.description]]
+const namespaceColumns = [nameColumn, stateColumn('namespace'), ['Description', namespace => namespace.description]]
 
 export function NamespaceList() {
   const all = cluster.namespaces.load()
@@ -310,5 +324,7 @@ export function NamespaceList() {
   const value = me.value && [...(me.value.namespaces ?? [])].map(name => ({ uid: name, name }))
   const mine = { ...me, value, missing: 'you see only those in which you have rights' }
 
-  return html`<${ListPage} kind="namespace" columns=${namespaceColumns} load=${isForbidden ? mine : all} />`
+  const columns = isForbidden ? [nameColumn] : namespaceColumns // the states cover only what the user may read
+
+  return html`<${ListPage} kind="namespace" columns=${columns} load=${isForbidden ? mine : all} />`
 }

@@ -1,13 +1,13 @@
 import { html } from '../vendor/preact.js'
-import { can, cluster, getTable } from '../lib/cluster.js'
+import { can, getTable } from '../lib/cluster.js'
 import { splitSummary, toSentence, words } from '../lib/format.js'
 import { HCL, useHCL } from '../lib/hcl.js'
 import { Notice, useLoad } from '../lib/load.js'
-import { moment } from '../lib/plot.js'
 import { objectPath } from '../lib/session.js'
-import { Badge, findState } from '../lib/state.js'
+import { Badge, findState, listFindings } from '../lib/state.js'
 import { Age } from '../lib/time.js'
 import { Origin, Panel, linkWith, param } from '../lib/ui.js'
+import { Finding, Notes, StatusFinding, describeFinding, listPauses, localizeTimes } from './findings.js'
 import { LogLink, Logs } from './logs.js'
 
 /** @import { Row } from '../lib/cluster.js' */
@@ -27,24 +27,16 @@ import { LogLink, Logs } from './logs.js'
 
 /** @typedef {[key: string, title: string, content: (view: View) => unknown, letter?: string]} Tab */
 
-export const explainedKinds = ['app', 'job', 'service', 'route', 'pod']
-
-// The word before a time tells it from the value of a flag, which must stay as it is.
-const timesInText = /(?<=\s(?:at|since|until) )\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)/g
+const explainedKinds = ['app', 'job', 'service', 'route', 'pod']
 
 /**
- * localizeTimes returns a message of the API with its times as the plots and logs show them.
- * @param {string} [text]
- */
-const localizeTimes = text => text?.replace(timesInText, time => moment(Date.parse(time), true))
-
-/**
- * dropRepeats returns an explanation without the cause and the event that repeat its summary while a canary waits.
+ * dropRepeats returns an explanation without the event that repeats its finding while a canary waits.
  * @param {Row} [why]
  */
 function dropRepeats(why) {
-  const isNews = (/** @type {Row} */ { reason, message }) => reason !== 'canary_held' || !why?.summary.includes(message)
-  return why && { ...why, causes: why.causes?.filter(isNews), events: why.events?.filter(isNews) }
+  const isHeld = (/** @type {Row} */ { reason }) => reason === 'canary_held'
+
+  return why?.causes?.some(isHeld) ? { ...why, events: why.events?.filter((/** @type {Row} */ e) => !isHeld(e)) } : why
 }
 
 /**
@@ -95,11 +87,9 @@ export function ObjectPage({ kind, namespace = '', name, tabs, describe, lead, a
 
   /** @type {View} */
   const view = { kind, namespace, name, path, object: load.value, row, why: explanation.value }
-  const problems = cluster.problems
-    .all()
-    .filter(p => p.object.kind.toLowerCase() === kind && p.name === name && (p.namespace ?? '') === namespace)
-
-  const summary = view.why?.summary ?? (problems[0] ? `it ${problems[0].message}` : describe?.(view.object))
+  const findings = [...listFindings('problems', view), ...listFindings('notes', view)]
+  const worst = findings.find(({ severity, reason }) => severity !== 'notice' || reason === 'paused')
+  const summary = view.why?.summary ?? (worst ? `it ${describeFinding(worst)}` : describe?.(view.object))
   const [headline, details] = splitSummary(localizeTimes(summary))
   const [key, , content] = tabs.find(([key]) => key === param('tab')) ?? tabs[0]
   const offered = tabs.filter(([key]) => key !== 'logs' || can('logs pods', namespace))
@@ -116,7 +106,7 @@ export function ObjectPage({ kind, namespace = '', name, tabs, describe, lead, a
     </div>
     <${Notice} load=${load} what=${fullName} />
     ${offered.length > 1 && html`<${Tabs} tabs=${offered} current=${key} />`}
-    ${key === '' && html`<${Why} load=${isExplained && explanation} problems=${problems} namespace=${namespace} />`}
+    ${key === '' && html`<${Why} load=${isExplained && explanation} findings=${findings} namespace=${namespace} />`}
     <${content} ...${view} />
   `
 }
@@ -136,57 +126,25 @@ const Tabs = ({ tabs, current }) => html`
 `
 
 /**
- * Why shows the causes in an explanation, or else the problems of the object.
- * @param {{ load: Load | false, problems: Row[], namespace: string }} props
+ * Why shows the causes in an explanation, or else what the status has about the object, and a pause of its namespace.
+ * @param {{ load: Load | false, findings: Row[], namespace: string }} props
  */
-function Why({ load, problems, namespace }) {
-  const explained = (load && load.value?.causes) || []
-  const causes = explained.length ? explained : problems.map(p => ({ message: toSentence(p.detail || p.message) }))
+function Why({ load, findings, namespace }) {
+  /** @type {Row[]} */
+  const causes = (load && load.value?.causes) || []
+  const pauses = listPauses([namespace])
   const isUnknown = load && (load.status === 'failed' || load.status === 'forbidden')
-  if (!causes.length && !isUnknown) return null
+  if (!causes.length && !findings.length && !pauses.length && !isUnknown) return null
 
   return html`
     <${Panel} title="Why" class="why">
       ${isUnknown && html`<${Notice} load=${load} what="the causes and events" />`}
-      <${Causes} causes=${causes} namespace=${namespace} />
+      ${causes.map((cause, i) => html`<${Finding} key=${i} finding=${cause} namespace=${namespace} />`)}
+      ${!causes.length && findings.map(finding => html`<${StatusFinding} key=${finding.uid} finding=${finding} />`)}
+      <${Notes} notes=${pauses} />
     </${Panel}>
   `
 }
-
-const reasonsBeforeStart = ['image_unavailable', 'unschedulable']
-
-/**
- * Causes shows causes with what the node has measured, the last log lines and the way out.
- * @param {{ causes: Row[], namespace: string }} props
- */
-export const Causes = ({ causes, namespace }) =>
-  causes.map((cause, i) => {
-    const pod = cause.pod ?? (cause.object?.kind === 'Pod' && cause.object.name)
-
-    // Of a pod that is gone, only the cause tells whether it has started.
-    const hasLog = cluster.pods.find(namespace, pod)?.hasStarted ?? !reasonsBeforeStart.includes(cause.reason)
-
-    return html`
-      <div class="cause" key=${i}>
-        <p>${localizeTimes(cause.message)}</p>
-        ${cause.other_pods && html`<p class="soft">The same in ${cause.other_pods.join(', ')}.</p>`}
-        ${cause.observed?.map((/** @type {string} */ line) => html`<p key=${line}>${line}</p>`)}
-        ${cause.log?.length > 0 && html`<pre>${cause.log.join('\n')}</pre>`}
-        ${cause.fix && html`<p class="fix">${cause.fix}</p>`}
-        ${
-          pod &&
-          hasLog &&
-          html`
-            <p>
-              <${LogLink} kind="pod" namespace=${namespace} name=${pod} params=${{ container: cause.container }}>
-                Open the log of ${pod}
-              </${LogLink}>
-            </p>
-          `
-        }
-      </div>
-    `
-  })
 
 /**
  * Requests shows who has made the errors of an app or route, and where they occur. Each read asks all edges, so only

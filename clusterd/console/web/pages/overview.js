@@ -7,11 +7,11 @@ import { NodeMap } from '../lib/map.js'
 import { objectPath } from '../lib/session.js'
 import { Badge, compareStates, findState, isReady, rankState } from '../lib/state.js'
 import { Age } from '../lib/time.js'
-import { Choice, Meter, ObjectLink, Origin, Panel, PodSquare, go, linkTo, param, setParam } from '../lib/ui.js'
+import { Choice, Meter, Origin, Panel, PodSquare, go, linkTo, param, setParam } from '../lib/ui.js'
 import { listRoutesTo } from './app.js'
 import { useChanges } from './changes.js'
+import { Notes, StatusFinding } from './findings.js'
 import { firstAppHint, linkOf, stateColumn, sumPods } from './lists.js'
-import { Causes, explainedKinds } from './object.js'
 import { PastProblems } from './problems.js'
 
 /** @import { Row } from '../lib/cluster.js' */
@@ -30,27 +30,32 @@ function loadProblems() {
 }
 
 /**
- * countObjects returns how many objects of a kind have a problem. One object can have several.
- * @param {Row[]} problems
+ * countObjects returns how many objects of a kind some problems and states are about. One object can have several.
+ * @param {Row[]} rows
  * @param {string} kind
  */
-const countObjects = (problems, kind) =>
-  new Set(problems.filter(p => p.object.kind === kind).map(p => `${p.namespace}/${p.name}`)).size
+const countObjects = (rows, kind) =>
+  new Set(rows.filter(({ object }) => object.kind === kind).map(({ object }) => `${object.namespace}/${object.name}`))
+    .size
 
 /** @param {Load<Row[]>} load */
 function describeProblems({ status, value: problems = [], missing }) {
   if (status === 'loading') return 'Reading the cluster…'
   if (status === 'failed') return 'The state of the cluster is unknown.'
 
-  if (!problems.length) {
+  // A problem covers the objects that suffer from it. Of those, the apps count, because they are listed right below.
+  const failing = [...cluster.states.values()].filter(({ state }) => state === 'failing')
+  const rows = problems.length ? [...problems, ...failing.filter(({ object }) => object.kind === 'App')] : failing
+
+  if (!rows.length) {
     if (missing) return 'Nothing that you may read needs attention.'
     if (cluster.states.size) return 'Nothing is failing.' // but some objects are degraded, wait or start
 
     return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
   }
 
-  const kinds = [...new Set(problems.map(p => p.object.kind))].sort()
-  const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()])
+  const kinds = [...new Set(rows.map(row => row.object.kind))].sort()
+  const counts = kinds.map(kind => [countObjects(rows, kind), kind.toLowerCase()])
   const parts = counts.map(([n, kind]) => plural(n, kind))
   const isOne = counts.length === 1 && counts[0][0] === 1
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
@@ -331,36 +336,22 @@ const shownProblems = 5
 /** @param {{ load: Load<Row[]> }} props */
 function Problems({ load }) {
   const [problems, more] = useLimit(load.value ?? [], shownProblems)
-  const [notes, moreNotes] = useLimit(cluster.notes.all(), shownProblems)
 
   return html`
     <${Panel} title="Why" more=${load.value?.length || ''} class="why">
-      ${problems.map((p, i) => html`<${Problem} key=${p.uid} problem=${p} isExplained=${i < shownProblems} />`)}
+      ${problems.map(problem => html`<${Problem} key=${problem.uid} problem=${problem} />`)}
       ${more}
       <${Notice} load=${load} what="the problems" empty=${!problems.length && 'No problems.'} />
-      ${notes.map(n => html`<p class="rest" key=${n.uid}>Note: <${ObjectLink} ...${n.object} /> ${n.message}</p>`)}
-      ${moreNotes}
+      <${Notes} notes=${cluster.notes.all()} />
     </${Panel}>
   `
 }
 
-/**
- * Problem shows a problem with its cause and the fix. Without an explanation, it has the detail that the problem has.
- * @param {{ problem: Row, isExplained: boolean }} props
- */
-function Problem({ problem, isExplained }) {
-  const { namespace, name } = problem.object
-  const kind = problem.object.kind.toLowerCase()
-  const hasExplanation = isExplained && explainedKinds.includes(kind) && can('read pods', namespace)
-
-  const { value: why } = useLoad(hasExplanation && `${objectPath(`${kind}s`, namespace, name)}/why`, {
-    interval: 15e3,
-    keys: [problem.message, problem.detail],
-  })
-
-  const page = linkTo(problem.object.kind, namespace, name)
-  const title = `${kind} ${namespace ? `${namespace}/` : ''}${name}`
-  const cause = why?.causes?.[0] ?? (problem.detail && { message: problem.detail })
+/** @param {{ problem: Row }} props */
+function Problem({ problem }) {
+  const { kind, namespace, name } = problem.object
+  const page = linkTo(kind, namespace, name)
+  const title = `${kind.toLowerCase()} ${namespace ? `${namespace}/` : ''}${name}`
 
   return html`
     <article>
@@ -369,15 +360,14 @@ function Problem({ problem, isExplained }) {
         ${page ? html`<a href=${page}>${title}</a>` : title}
         <${Age} at=${problem.since} />
       </h3>
-      <p>${toSentence(`it ${problem.message}`)}</p>
-      ${cause && html`<${Causes} causes=${[cause]} namespace=${namespace} />`}
+      <${StatusFinding} finding=${problem} />
     </article>
   `
 }
 
 /** @param {Row} app */
 function describeRollout(app) {
-  if (app.rollout.held_since) return 'canary waits for its promotion'
+  if (app.rollout.held_since) return 'its canary waits'
 
   const hasNewImage = app.previous_image && app.previous_image !== app.image
   const wave = app.rollout.wave ? `, wave ${app.rollout.wave} of ${app.rollout.waves}` : ''

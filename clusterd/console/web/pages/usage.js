@@ -2,7 +2,9 @@ import { html } from '../vendor/preact.js'
 import { bytes, duration } from '../lib/format.js'
 import { List, Rows } from '../lib/list.js'
 import { Notice, useLoad } from '../lib/load.js'
+import { isPaused } from '../lib/state.js'
 import { Choice, Panel, param, setParam } from '../lib/ui.js'
+import { Notes, listPauses } from './findings.js'
 
 /** @import { Row } from '../lib/cluster.js' */
 /** @import { Column } from '../lib/list.js' */
@@ -41,9 +43,13 @@ function listResourceColumns(title, field, format, unit) {
   ]
 }
 
+/** @param {Row} row */
+const renderName = row =>
+  html`${row.uid}${isPaused('app', row) && html` <span class="badge" data-state="paused">paused</span>`}`
+
 /** @type {Column[]} */
 const columns = [
-  ['Name', row => row.uid, row => row.uid],
+  ['Name', renderName, row => row.uid],
   ...listResourceColumns('CPU', 'cpu_millicores', milli => `${milli}m`, '1m'),
   ...listResourceColumns('memory', 'memory', bytes, '1Mi'),
   [
@@ -83,6 +89,7 @@ export function Usage() {
     >
       <${Notice} load=${load} what="the usage of namespaces" empty=${!namespaces.length && 'No namespace has had pods.'} />
       <${Rows} rows=${namespaces} columns=${columns} />
+      <${Notes} notes=${listPauses(namespaces.map((/** @type {Row} */ row) => row.namespace))} />
     <//>
     <${Panel} title="Apps" note="One pod, with a row for each sidecar. Memory is without the page cache." class="usage">
       <${List}
