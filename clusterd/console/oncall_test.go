@@ -98,7 +98,7 @@ func testReleases(t *testing.T, r *runningConsole, c *client.Client) {
 	r.visit(t, "/apps/default/web?tab=history")
 	r.await(t, `(number => number && [...document.querySelectorAll('.why .head')].some(
 		head => head.innerText.match(/\d+/)?.[0] === number && head.innerText.includes('aborted and rolled back')
-	))(document.querySelector('.title').innerText.match(/(\d+) (failed|was)/)?.[1])`)
+	))(document.querySelector('.title').innerText.match(/(\d+) was aborted/)?.[1])`)
 
 	r.visit(t, "/apps/default/web?tab=logs")
 	r.await(t, `(option => option && (

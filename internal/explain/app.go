@@ -98,7 +98,7 @@ func (d *diagnosis) addRollouts(a *api.App) {
 	case ro.Phase == api.RolloutInProgress:
 		progress := cmp.Or(st.Message, ready)
 		if isHeld(a) { // the message advises to promote the canary, see addCanary
-			progress = ready
+			progress = "its canary waits for a decision"
 		}
 
 		d.setActivity(api.StateProgressing, st.Reason, fmt.Sprintf("rolling out generation %d%s: %s",
@@ -203,7 +203,11 @@ func (d *diagnosis) addRollback(a *api.App) {
 	failed := &st.History[0]
 	cause := api.Deref(failed.Cause)
 
-	d.addToSummary("Generation %d failed and was rolled back", failed.Generation)
+	if cause.Reason == api.ReasonAborted {
+		d.addToSummary("Generation %d was aborted and rolled back", failed.Generation)
+	} else {
+		d.addToSummary("Generation %d failed and was rolled back", failed.Generation)
+	}
 
 	if failed.Cause != nil {
 		d.addCause(api.SeverityNotice, d.object, cause, failed.EndedAt)

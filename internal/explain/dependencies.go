@@ -125,7 +125,7 @@ func (d *diagnosis) addNode(p *api.Pod) {
 	case d.cluster.findAwaitedNode(p) == "":
 		d.add(api.SeverityNotice, cause)
 	case d.object == p.Ref():
-		d.add(api.StateDegraded, cause)
+		d.add(api.StateWaiting, cause) // as in PodState, which lists of pods show
 	default:
 		d.add(api.StateFailing, cause)
 	}
