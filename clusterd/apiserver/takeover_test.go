@@ -171,17 +171,26 @@ var hashPattern = regexp.MustCompile(`"hash":"[^"]+"`)
 // TestReplacementOfVolumeWithData checks that a volume with data cannot be replaced: its replacement
 // would have to be empty. It can be adopted, which keeps the data.
 func TestReplacementOfVolumeWithData(t *testing.T) {
-	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		const path, body = "/v1/namespaces/default/volumes/data", `{"spec":{"size":"1Gi"}}`
+	const path = "/v1/namespaces/default/volumes/data"
 
-		m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
-		wantResponse(t, s, system, "PUT", path+"/status", `{"status":{"phase":"bound","node":"w1"}}`, 200, "")
-		wantResponse(t, s, ann, "PUT", path+"?replaces="+string(m.Claim), body, 409, "has data on node w1")
+	for name, c := range map[string]struct{ spec, status string }{
+		"local": {`"size":"1Gi"`, `"node":"w1"`},
+		"CSI":   {`"size":"1Gi","driver":{"name":"a"}`, `"driver":{"requested":true,"handle":"h","size":"1Gi"}`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+				body := `{"spec":{` + c.spec + `}}`
 
-		if now := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusOK); now.Claim == m.Claim {
-			t.Error("the volume was not adopted")
-		}
-	})
+				m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
+				wantResponse(t, s, system, "PUT", path+"/status", `{"status":{"phase":"bound",`+c.status+`}}`, 200, "")
+				wantResponse(t, s, ann, "PUT", path+"?replaces="+string(m.Claim), body, 409, "must start empty")
+
+				if now := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusOK); now.Claim == m.Claim {
+					t.Error("the volume was not adopted")
+				}
+			})
+		})
+	}
 }
 
 // TestReplacementNotes checks that notes need the permission to write, leave the object alone, exist side by

@@ -77,10 +77,11 @@ func checkVolumeStatus(t *admission.Txn, old, o *state.Object, part string) erro
 
 // checkVolumeIsEmpty refuses to replace a volume that has data.
 func checkVolumeIsEmpty(t *admission.Txn, o *state.Object) error {
-	// DataNode needs a stored or staged object, but o is a draft. The version before it has the same status.
-	if node := state.DataNode(t.Peek(o.Key)); node != "" {
+	// View needs a stored or staged object, but o is a draft. The version before it has the same status.
+	// A node may have created the data before it has reported that, and a CSI volume has no node.
+	if v := state.View[*api.Volume](t.Peek(o.Key)); v.HasData() || api.Deref(v).Status.Node != "" {
 		return state.Conflict(api.Conflict, o.Ref(),
-			"has data on node %s, but a replacement must start empty: delete the volume first", node)
+			"has data, but a replacement must start empty: delete the volume first")
 	}
 
 	return nil
