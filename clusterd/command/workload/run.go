@@ -34,7 +34,7 @@ func (c commands) newRunCommand() *cobra.Command {
 		Short: "Run an image as a new app, and print the Terraform configuration for it",
 		Long: `Run an image as a new app, wait until it is healthy, and print the Terraform
 configuration that keeps it. With --port, the app also gets a service. Each VOLUME of the
-image gets a volume of 1Gi.
+image gets a volume of 1Gi. Such an image is refused with more than one replica.
 
 The configuration imports the running app, so the first terraform apply restarts nothing.
 It is the only output on stdout. Arguments after -- replace those of the image.`,
@@ -248,6 +248,11 @@ func explainRejection(err error) error {
 // mountImageVolume gives the app a volume if the cluster has refused it for a VOLUME without a mount, and reports
 // whether it has. So the data is kept, as by docker run.
 func mountImageVolume(app *api.App, refusal error) (isMounted bool) {
+	// Each replica would get its own data. The refusal says so, and how they can share a volume.
+	if api.Deref(app.Spec.Replicas) > 1 {
+		return false
+	}
+
 	e, _ := errors.AsType[*api.Error](refusal)
 
 	for _, f := range api.Deref(e).Fields {
