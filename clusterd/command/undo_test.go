@@ -278,3 +278,50 @@ func TestUndoRestoresAConfigThatIsUsedByName(t *testing.T) {
 		}
 	}
 }
+
+// The user has moved the data to another volume with the release. Going back must not move the app to its old data.
+func TestUndoKeepsAnAppWithItsData(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for rollouts in real time")
+
+	c := crm{t, testcluster.Start(t, testcluster.Config{Nodes: 1})}
+	for k, v := range c.Env() {
+		t.Setenv(k, v)
+	}
+
+	t.Setenv("CLUSTERD_NAMESPACE", "")
+
+	volumes := client.Of(c.Client(), api.Volumes)
+
+	release := func(image, volume string) {
+		_, err := volumes.Put(t.Context(), &api.Volume{
+			Meta: api.Meta{Namespace: api.DefaultNamespace, Name: volume},
+			Spec: api.VolumeSpec{Size: "16Mi"},
+		})
+		c.check(err)
+
+		app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "wiki"}}
+		app.Spec.Image, app.Spec.Update = image, quickUpdate
+		app.Spec.Mounts = map[string]api.Mount{"/data": {Volume: volume}}
+
+		_, err = client.Of(c.Client(), api.Apps).Put(t.Context(), app)
+		c.check(err)
+
+		ok(t, "rollout", "status", "app/wiki")
+		c.Await("the volume has data", func(ctx context.Context) (bool, error) {
+			v, err := volumes.Get(ctx, api.DefaultNamespace, volume)
+			return err == nil && v.HasData(), err
+		})
+	}
+
+	release("wiki:1", "old")
+	ok(t, "unprotect", "volume/old")
+	release("wiki:2", "new")
+
+	refused(t, "would start without its data", "rollout", "undo", "app/wiki", "--dry-run")
+	refused(t, "clusterd unprotect volume/new", "rollout", "undo", "app/wiki")
+	c.require("after the refusal", map[string]string{"wiki": "2 wiki:2  "})
+
+	ok(t, "unprotect", "volume/new")
+	ok(t, "rollout", "undo", "app/wiki")
+	c.require("after the undo", map[string]string{"wiki": "3 wiki:1  "})
+}

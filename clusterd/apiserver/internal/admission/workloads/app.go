@@ -96,13 +96,7 @@ func admitApp(t *admission.Txn, old, o *state.Object, in *admission.Write) error
 		return err
 	}
 
-	// A rollback returns to a spec that has run before, and must stay possible whatever its faults.
-	if in.RestoreRollout != 0 {
-		o.Meta.VolumeChecks = nil
-		return nil
-	}
-
-	return checkData(t, old, o, app)
+	return checkData(t, old, o, app, in.RestoreRollout != 0)
 }
 
 func chargeApp(t *admission.Txn, quota *api.Quota, old *state.Object, typed api.Any, r *admission.QuotaRequest) {

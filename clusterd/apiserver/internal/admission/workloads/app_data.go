@@ -15,7 +15,10 @@ import (
 // checkData refuses a write with which an app would lose data, or start on data that is not its own (promise 16). One
 // refusal lists all that is missing. Only new faults count, so that an app with an old one can still be scaled.
 // It records in o the checks that it leaves to nodes.
-func checkData(t *admission.Txn, old, o *state.Object, app *api.App) error {
+//
+// An undo or a rollback (isRestore) returns to a spec that has run before, and must stay possible whatever its faults.
+// It is refused only if it leaves protected data, which the app may have got since.
+func checkData(t *admission.Txn, old, o *state.Object, app *api.App, isRestore bool) error {
 	// stored is the app as the write finds it, and predecessor the app whose data it must keep. They differ in the plan
 	// of a replacement. That must fail for all that the create would fail for, because by then the old app is gone.
 	stored := state.View[*api.App](old)
@@ -28,23 +31,33 @@ func checkData(t *admission.Txn, old, o *state.Object, app *api.App) error {
 
 	before := listDataMounts(t.Snapshot(), predecessor)
 	after := listDataMounts(t.Snapshot(), app)
-	unmounted, checks := findUnmountedVolumes(t, stored, app)
-	leftNodes := findLeftHostNodes(t, predecessor, app)
-
-	o.Meta.VolumeChecks = checks
 	added := subtractMounts(after, before)
 
 	errs := slices.Concat(
 		findLeftData(t, predecessor, app, subtractMounts(before, after), len(added) > 0),
-		findInheritedData(t, app, added),
-		findNewPasswords(t, stored, app),
-		unmounted,
-		leftNodes,
-		findSharingReplicas(stored, app),
-		findRoamingData(stored, app),
+		findLeftHostNodes(t, predecessor, app),
 	)
-	if len(errs) > 0 {
+	o.Meta.VolumeChecks = nil
+
+	if !isRestore {
+		unmounted, checks := findUnmountedVolumes(t, stored, app)
+		o.Meta.VolumeChecks = checks
+
+		errs = slices.Concat(
+			errs,
+			findInheritedData(t, app, added),
+			findNewPasswords(t, stored, app),
+			unmounted,
+			findSharingReplicas(stored, app),
+			findRoamingData(stored, app),
+		)
+	}
+
+	switch {
+	case len(errs) > 0:
 		return state.Invalid(app.Ref(), errs[:min(len(errs), api.MaxErrors)])
+	case isRestore:
+		return nil
 	}
 
 	return checkOtherHostWriters(t, app.Ref(), stored, app)
