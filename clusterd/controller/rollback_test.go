@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
@@ -99,6 +100,108 @@ func TestNumberOfPodsAfterRollback(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFewerReplicasTakeEffectAfterAFailure(t *testing.T) {
+	const pauses = `"update":{"on_failure":"pause"},`
+
+	for name, c := range map[string]struct {
+		isFirst bool
+		more    string
+	}{
+		"first release":          {true, ""},
+		"first stateful release": {true, `"stateful":{},`},
+		"paused release":         {false, pauses},
+		"paused stateful":        {false, `"stateful":{},`},
+	} {
+		for _, replicas := range []int{0, 1} {
+			t.Run(fmt.Sprintf("%s, %d replicas", name, replicas), func(t *testing.T) {
+				runCluster(t, 1, nil, func(tc *testCluster) {
+					spec := `{"image":%q,"cpu":"100m",` + c.more + `"replicas":%d}`
+					if !c.isFirst {
+						tc.completeApp("web", fmt.Sprintf(spec, "good:1", 3))
+					}
+
+					tc.rollOut("web", fmt.Sprintf(spec, "bad:2", 3), 10*time.Minute)
+
+					scaled := tc.rollOut("web", fmt.Sprintf(spec, "bad:2", replicas), 10*time.Minute)
+					if replicas == 0 {
+						tc.requirePhase(scaled, api.RolloutComplete)
+					}
+
+					time.Sleep(time.Minute)
+					tc.requireGeneration("web", scaled.Generation)
+					tc.requireAtMostPerRevision(replicas)
+				})
+			})
+		}
+	}
+}
+
+func TestAppStopsAfterItsRequestsHaveFailed(t *testing.T) {
+	const more = `,"update":{"on_failure":"pause"}`
+
+	runVisitedCluster(t, more, func(tc *testCluster, v *visitors) {
+		v.change(func() { v.frontPage = answerTag403 })
+		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", more), time.Minute), api.RolloutPaused)
+
+		spec := tc.getApp("web").Spec
+		spec.Replicas = new(0)
+		stopped, _ := json.Marshal(spec)
+
+		tc.requirePhase(tc.rollOut("web", string(stopped), time.Minute), api.RolloutComplete)
+		time.Sleep(time.Minute)
+		tc.requireAtMostPerRevision(0)
+	})
+}
+
+// requireAtMostPerRevision fails the test if more pods of one revision run.
+func (tc *testCluster) requireAtMostPerRevision(want int) {
+	tc.t.Helper()
+
+	running := map[string]int{}
+
+	for _, pod := range tc.listPods() {
+		if !pod.Status.Phase.HasEnded() {
+			running[pod.Spec.Revision]++
+		}
+	}
+
+	for revision, got := range running {
+		if got > want {
+			tc.t.Errorf("got %d pods of revision %s, want at most %d", got, revision, want)
+		}
+	}
+}
+
+func TestRollbackThatWouldLeaveDataPauses(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		const spec = `{"image":%q,"stateful":{},"update":{"on_failure":"rollback"}%s}`
+
+		tc.completeApp("web", fmt.Sprintf(spec, "good:1", ""))
+
+		const mounts = `,"mounts":{"/data":{"volume":"data","size":"1Gi"}}`
+
+		generation := tc.applyApp("web", fmt.Sprintf(spec, "bad:2", mounts))
+		volumes := client.Of(tc.client, api.Volumes)
+
+		tc.waitFor("the volume has data", time.Minute, func() bool {
+			v, err := volumes.Get(tc.ctx, tc.ns, "data-0")
+			if err == nil {
+				v.Status.Data.Size = "1Gi"
+				_, err = volumes.PutPart(tc.ctx, v, "data")
+			}
+
+			return err == nil
+		})
+
+		failed := tc.waitForRollout("web", generation, 10*time.Minute)
+		tc.requirePhase(failed, api.RolloutPaused)
+
+		if want := "would start without its data"; !strings.Contains(failed.Cause.Message, want) {
+			t.Errorf("got the cause %q, want %q in it", failed.Cause.Message, want)
+		}
+	})
 }
 
 // secretRelease releases the app web with values of the secret api.

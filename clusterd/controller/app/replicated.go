@@ -186,7 +186,7 @@ func (m *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
 	_, isEvicted := m.evictions[pod]
 	isProven := m.isStable(pod) && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
 
-	return m.ready == 0 && isProven && !isEvicted && !g.isShortOfRoom()
+	return g.desired > 0 && m.ready == 0 && isProven && !isEvicted && !g.isShortOfRoom()
 }
 
 // isShortOfRoom reports whether the API refuses new pods or they fit no node. Replaced pods may then hold the quota or
@@ -336,12 +336,20 @@ func (m *replicated) fillGaps(rev revision) changes {
 
 // fillReplicas creates missing pods of the revision, and replaces evicted ones.
 func (m *replicated) fillReplicas(rev revision) (c changes) {
-	stay, evicted := m.evictions.split(m.pods.running())
+	others, evicted := m.evictions.split(m.pods.running())
 
-	// The autoscaler lowers the number without a rollout. The pods of a failed rollout stay as they are.
-	if m.app.Effective.Scale != nil {
-		own := workload.Filter(stay, func(pod *api.Pod) bool { return pod.Spec.Revision == rev.name })
-		_, c = m.stopSurplusPods(rev, own, m.desired)
+	// A lower number takes effect whatever has become of the rollout. It limits each revision on its own, so that a pod
+	// of a failed rollout stays to show the cause, and never takes the place of one that works.
+	var stay []*api.Pod
+
+	for len(others) > 0 {
+		name := others[0].Spec.Revision
+		own, rest := splitPods(others, func(pod *api.Pod) bool { return pod.Spec.Revision == name })
+		own, stops := m.stopSurplusPods(rev, own, m.desired)
+
+		c.add(stops)
+		stay = append(stay, own...)
+		others = rest
 	}
 
 	// Unready pods of other revisions are from a failed rollout, and do not count as replicas. Ended pods count unless

@@ -43,9 +43,14 @@ func planRestoration(s situation, failed, healthy *api.Rollout) restoration {
 		return back // there is no spec to restore
 	}
 
-	// If only the number of pods has changed, that is what has failed, or what a user has aborted.
+	// If only the number of pods has changed, that is what has failed, or what a user has aborted. But a lower number
+	// is no cause of a failure, and going back would add pods to an app whose pods fail.
+	isLower := s.app.Effective.MostReplicas() < effective.MostReplicas()
+	isAborted := api.Deref(failed.Cause).Reason == api.ReasonAborted
+	revertsResize := s.isResize && (!isLower || isAborted)
+
 	var earlier api.AppSpec
-	if !s.isResize && json.Unmarshal(healthy.Spec, &earlier) == nil && !hasSameScale(earlier, s.app.Spec) {
+	if !revertsResize && json.Unmarshal(healthy.Spec, &earlier) == nil && !hasSameScale(earlier, s.app.Spec) {
 		back.scaleObstacle = findScaleObstacle(s, failed, effective)
 		back.keepsScale = back.scaleObstacle == ""
 	}

@@ -320,7 +320,8 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 		a.recheck = workload.Earlier(a.recheck, left)
 	}
 
-	if !a.isComplete {
+	// An app without replicas needs no healthy pod. Those of a failed release must not fail the request to stop them.
+	if !a.isComplete && s.desired > 0 {
 		a.failure = findFailure(s)
 	}
 

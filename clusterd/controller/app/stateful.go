@@ -64,11 +64,14 @@ func (m *stateful) fillGaps(rev revision) changes {
 		return c // stopSurplus would count the pods that this plan stops as ready, so it waits for the next plan
 	}
 
-	if m.app.Effective.Scale != nil {
-		c.add(m.stopSurplus(m.minAvailable)) // the autoscaler lowers m.desired without a rollout
-	} else if n := m.countRolledBackSurplus(); n > 0 {
-		// A rollback has failed, but its pods have recovered since. They take over from n pods of other revisions.
-		c.add(m.stopSurplus(m.ready - n))
+	// A lower number takes effect whatever has become of the rollout.
+	switch {
+	case m.app.Effective.Scale != nil:
+		c.add(m.stopSurplus(m.minAvailable))
+	case m.hasFailedRollback(): // its pods take over from those of other revisions once they have recovered
+		c.add(m.stopSurplus(m.ready - m.countRolledBackSurplus()))
+	default:
+		c.add(m.stopSurplus(m.desired)) // a surplus member stays only to stand in for an unready one
 	}
 
 	return c
