@@ -28,9 +28,9 @@ func (c crm) check(err error) {
 	}
 }
 
-// apply declares the product as Terraform would, and waits until all its parts have the release and the password.
+// apply declares the product as a CI job would, and waits until all its parts have the release and the password.
 func (c crm) apply(release int, password string) (passwordRef string) {
-	ctx, cl := c.t.Context(), c.Client()
+	ctx, cl := c.t.Context(), c.ClientFrom(api.Origin{Run: fmt.Sprint(release, password)})
 	meta := func(name string) api.Meta {
 		return api.Meta{Namespace: api.DefaultNamespace, Name: name, Labels: map[string]string{"product": "crm"}}
 	}
@@ -317,7 +317,6 @@ func TestUndoKeepsAnAppWithItsData(t *testing.T) {
 	ok(t, "unprotect", "volume/old")
 	release("wiki:2", "new")
 
-	refused(t, "would start without its data", "rollout", "undo", "app/wiki", "--dry-run")
 	refused(t, "clusterd unprotect volume/new", "rollout", "undo", "app/wiki")
 	c.require("after the refusal", map[string]string{"wiki": "2 wiki:2  "})
 

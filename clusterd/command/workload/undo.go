@@ -42,8 +42,10 @@ With --to, it restores that generation with its number of pods, even if it has f
 
 With --label, it undoes the newest change of an image among the apps and scheduled jobs
 that have the labels. All that run this release go back, and the others stay, as do
-databases. A job without a schedule, such as a migration, never runs. The command shows
-its plan and asks.
+stateful apps. A job without a schedule, such as a migration, never runs. The command
+shows its plan and asks.
+
+An undo that would leave protected data behind is refused.
 
 Afterwards, terraform plan fails while the configuration has an undone image.`,
 		Example: `  clusterd rollout undo web
@@ -159,13 +161,10 @@ func (u *undoCommand) readProductPlan(ctx context.Context) (heading string, step
 		return "", nil, fmt.Errorf("no app or job in namespace %s has the labels %s", u.Cluster.Namespace(), labels)
 	}
 
-	markData(product)
-
 	newest := findNewestRelease(product)
 	if newest == nil {
 		return "", nil, fmt.Errorf("no app or scheduled job with the labels %s has had another image, "+
-			"apart from databases and other apps with data of their own. To undo these, or another change, "+
-			"name the app or job", labels)
+			"apart from stateful apps. To undo one of these, or another change, name the app or job", labels)
 	}
 
 	for _, object := range product {

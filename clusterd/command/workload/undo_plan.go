@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -20,10 +21,6 @@ type undoable struct {
 	object  api.Any
 	current api.Rollout   // the declared generation
 	history []api.Rollout // newest first; it begins with the declared generation
-
-	// markData sets these two for the objects of a product.
-	hasOwnData bool // it is stateful, or the only one that writes to a volume or host directory
-	isDatabase bool // it runs the program of such an app, and no app without data of its own runs that program
 }
 
 // newUndoable returns an app or job with its history. spec is its spec as the user wrote it.
@@ -219,6 +216,21 @@ func (u undoable) wasUndone() bool {
 	})
 }
 
+// skipsScaling reports whether a step keeps the last change of an app, because that has only changed the number of
+// pods, and takes back an older one. A user who means to undo the scaling must learn that.
+func (s undoStep) skipsScaling() bool {
+	isScaled := func(r api.Rollout) bool { return !bytes.Equal(api.KeepScale(r.Spec, s.current.Spec), r.Spec) }
+
+	// With --to, the number of pods goes back, too.
+	if s.kind() != api.Apps || isScaled(*s.restored) {
+		return false
+	}
+
+	other := slices.IndexFunc(s.history, func(r api.Rollout) bool { return !s.isCurrent(r) })
+
+	return other > 0 && slices.ContainsFunc(s.history[:other], isScaled)
+}
+
 // readTemplate returns the declared template of an entry of a history.
 func readTemplate(r api.Rollout) (template api.PodTemplate) {
 	_ = json.Unmarshal(r.Spec, &template) // the API server has validated it
@@ -243,8 +255,12 @@ func (s undoStep) String() string {
 	})
 	lines := output.FormatChanges(append(diff.Specs(s.current.Spec, s.restored.Spec, ""), digests...))
 
-	if s.hasOwnData {
-		lines = append(lines, "it has data of its own, which the previous version must be able to read")
+	if template := readTemplate(s.current); template.Writes() != "" || template.WritesHost() != "" {
+		lines = append(lines, "it writes data, which the previous version must be able to read")
+	}
+
+	if s.skipsScaling() {
+		lines = append(lines, "the later change of the number of pods stays: this undoes the change before it")
 	}
 
 	if job, isJob := s.object.(*api.Job); isJob && job.Status.LastRun().Phase == api.RunRunning {

@@ -14,7 +14,7 @@ import (
 
 // buildUndoable returns an app or job from its name and its generations, oldest first and separated by semicolons. Each
 // has an image, and may have the words @MINUTE, secret=VERSION, config=VERSION, pin=VERSION, env=VALUE, volume=NAME,
-// run=ID, undo, rollback, and a phase. The names cron and migrate are jobs, and db is stateful.
+// run=ID, replicas=N, undo, rollback, and a phase. The names cron and migrate are jobs, and db is stateful.
 func buildUndoable(t *testing.T, name, generations string) undoable {
 	t.Helper()
 
@@ -24,7 +24,7 @@ func buildUndoable(t *testing.T, name, generations string) undoable {
 
 	for i, text := range strings.Split(generations, ";") {
 		words := strings.Fields(text)
-		values := map[string]string{"secret": "0"}
+		values := map[string]string{"secret": "0", "replicas": "1"}
 		r := api.Rollout{Number: int64(i + 1), Generation: int64(i + 1), Image: words[0], Phase: api.RolloutComplete}
 		minute := i
 
@@ -48,9 +48,9 @@ func buildUndoable(t *testing.T, name, generations string) undoable {
 		r.Contents = map[string]string{"config/web": values["config"]}
 		r.Spec = fmt.Appendf(nil,
 			`{"image":%q,"env":{"A":%q},"secrets":{"P":"db/password@%s"},"configs":{"C":%q},`+
-				`"mounts":{"/data":{"volume":%q}}%s}`,
+				`"mounts":{"/data":{"volume":%q}},"replicas":%s%s}`,
 			r.Image, values["env"], values["secret"], strings.TrimSuffix("web/c@"+values["pin"], "@"),
-			values["volume"], extra)
+			values["volume"], values["replicas"], extra)
 		history = append([]api.Rollout{r}, history...)
 	}
 
@@ -130,6 +130,25 @@ func TestUndoOfAPausedSecretDowngradesNothing(t *testing.T) {
 	}
 }
 
+func TestUndoSaysThatItSkipsAChangeOfReplicas(t *testing.T) {
+	for name, c := range map[string]struct {
+		generations string
+		to          int64
+		want        bool
+	}{
+		"scaled":            {"crm:1; crm:2; crm:2 replicas=3", 0, true},
+		"stopped":           {"crm:1; crm:2; crm:2 replicas=0; crm:2 replicas=0 secret=1", 0, true},
+		"with the release":  {"crm:1; crm:2 replicas=3", 0, false},
+		"only a new secret": {"crm:1; crm:2; crm:2 secret=1", 0, false},
+		"--to restores it":  {"crm:1; crm:2; crm:2 replicas=3", 1, false},
+	} {
+		step, err := planUndo(buildUndoable(t, "web", c.generations), c.to)
+		if err != nil || strings.Contains(step.String(), "number of pods stays") != c.want {
+			t.Errorf("%s: got %q (%v), want a line about the number of pods: %t", name, step, err, c.want)
+		}
+	}
+}
+
 func TestUndoOfAProduct(t *testing.T) {
 	const (
 		released = "crm:1; crm:2 @10"
@@ -169,18 +188,19 @@ func TestUndoOfAProduct(t *testing.T) {
 		"setting changed since": {"web": {released + "; crm:2 env=b @20", back}},
 		"several images": {
 			"web":    {"crm:1; crm:2 run=7 @10", back},
-			"api":    {"api:1; api:2 @9", "api:1 secret=0"},
+			"api":    {"api:1; api:2 @9", "stays"}, // equal tags prove nothing
 			"worker": {"work:a; work:b run=7 @9", "work:a secret=0"},
 			"db":     {"postgres:1; postgres:2 run=7 @9", "stays"},
 		},
-		"database on a volume": {
-			"web":   {"crm:1; crm:2 run=7 @10", back},
-			"mysql": {"mysql:8 volume=a; mysql:9 volume=a run=7 @20", "stays"},
+		"the only app has uploads": {"web": {released + " volume=a", back}, "cron": {released, back}},
+		"stateful app with the same image": {
+			"web": {released, back},
+			"db":  {released, "stays"},
 		},
 		"job with the image of the database": {
 			"web":  {released, back},
-			"db":   {"postgres:16; postgres:17 @20", "stays"},
-			"cron": {"postgres:16; postgres:17 @21", "stays"},
+			"db":   {"postgres:16; postgres:17 @8", "stays"},
+			"cron": {"postgres:16; postgres:17 @9", "stays"},
 		},
 		"shared uploads": {
 			"web":    {released + " volume=a", back},
@@ -198,8 +218,6 @@ func TestUndoOfAProduct(t *testing.T) {
 				objects = append(objects, buildUndoable(t, object, c[0]))
 				want[object] = c[1]
 			}
-
-			markData(objects)
 
 			newest := findNewestRelease(objects)
 			for _, object := range objects {
