@@ -47,6 +47,7 @@ func TestOnCall(t *testing.T) {
 	t.Run("pod that never started", func(t *testing.T) { testPodThatNeverStarted(t, r, c.Client()) })
 	t.Run("history", func(t *testing.T) { testHistoryOfRestarts(t, r, c.Client()) })
 	t.Run("decided canary", func(t *testing.T) { testDecidedCanary(t, r, c.Client()) })
+	t.Run("late restart", func(t *testing.T) { testLateRestart(t, r, c.Client()) })
 	t.Run("cells", func(t *testing.T) { testCellsSayWhatTheyMean(t, r, c.Client()) })
 	t.Run("restart", func(t *testing.T) { testRestartWithCanary(t, r, c.ClientFrom(api.Origin{Workspace: "prod"})) })
 	t.Run("failed releases", func(t *testing.T) { testActionsAfterFailure(t, r, c.Client()) })
@@ -348,6 +349,35 @@ func testDecidedCanary(t *testing.T, r *runningConsole, c *client.Client) {
 
 	r.click(t, "Abort")
 	r.await(t, shownActions+` === ''`)
+}
+
+// testLateRestart confirms a restart after a colleague has started a canary.
+func testLateRestart(t *testing.T, r *runningConsole, c *client.Client) {
+	create(t, c, api.Apps, newApp("slow", "web:1"))
+	awaitApp(t, c, "slow", isRolledOut)
+
+	r.visit(t, "/apps/default/slow")
+	r.await(t, shownActions+` === 'Restart'`)
+
+	// A question blocks the page, so the action reads the app only after the colleague's change.
+	r.await(t, `(window.confirm = () => {
+		const fetchNow = window.fetch
+		const answered = new Promise(resolve => (window.answer = resolve))
+		window.fetch = (...request) => ((window.fetch = fetchNow), answered.then(() => fetchNow(...request)))
+		return true
+	})`)
+	r.click(t, "Restart")
+	r.await(t, `window.answer`)
+
+	startCanary(t, c, "slow", "web:2")
+	r.await(t, shownActions+` === 'Promote canary,Abort'`)
+	r.await(t, `(answer(), true)`)
+	r.awaitText(t, "slow has changed meanwhile")
+
+	app, err := client.Of(c, api.Apps).Get(t.Context(), api.DefaultNamespace, "slow")
+	if err != nil || !app.Status.Intent.Restart.IsZero() {
+		t.Errorf("got %+v (%v), want no restart", app, err)
+	}
 }
 
 // testCellsSayWhatTheyMean reads cells for which the API has a zero or nothing.

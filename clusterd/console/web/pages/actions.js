@@ -19,11 +19,15 @@ const emptyPlan = 'The next terraform apply changes nothing because of this.'
  * @param {string} props.command Does the same in a terminal.
  * @param {() => string | Promise<string>} props.ask Returns the question.
  * @param {() => Promise<unknown>} props.run
+ * @param {boolean} [props.isPossible] If false, only the error of the last attempt is left.
  * @param {unknown} props.children
  */
-function Action({ view, command, ask, run, children }) {
+function Action({ view, command, ask, run, isPossible = true, children }) {
   const [state, setState] = useState({})
   if (!can(`write ${view.kind}s`, view.namespace)) return null
+
+  const failure = state.error && html`<span class="failure" role="alert">${toSentence(state.error.message)}</span>`
+  if (!isPossible) return failure && html`<span class="action">${failure}</span>`
 
   const start = async () => {
     setState({ isBusy: true })
@@ -43,18 +47,28 @@ function Action({ view, command, ask, run, children }) {
       <button disabled=${isDisabled} title=${`clusterd ${command} ${view.name} -n ${view.namespace}`} onClick=${start}>
         ${children}
       </button>
-      ${state.error && html`<span class="failure" role="alert">${toSentence(state.error.message)}</span>`}
+      ${failure}
     </span>
   `
 }
 
 /**
- * setIntent asks the controller of an object for something that changes no spec.
+ * versionOf returns what a user decides on. Restarts, promotions and failures change it without a new generation.
+ * @param {Row} object
+ */
+const versionOf = ({ meta, status: { rollout } = {} }) =>
+  [meta.uid, meta.generation, rollout?.number, rollout?.phase, rollout?.promoted].join()
+
+/**
+ * setIntent asks the controller of an object for something that changes no spec. It refuses an object that has changed
+ * since the page has shown it: a late restart would supersede the canary of a colleague.
  * @param {View} view
  * @param {Row} intent
  */
-async function setIntent({ path }, intent) {
+async function setIntent({ path, kind, name, object: seen }, intent) {
   const object = await call('GET', path)
+  if (versionOf(object) !== versionOf(seen)) throw new Error(`${kind} ${name} has changed meanwhile: look at it again`)
+
   object.status = { ...object.status, intent: { ...object.status?.intent, ...intent } }
 
   return call('PUT', `${path}/intent`, object)
@@ -160,12 +174,13 @@ function AppButtons({ operations, ...view }) {
   }
 
   return operations.map(command => {
-    const { label, isPossible, ask, run } = buttons[command]
+    const { label, isPossible, ...action } = buttons[command]
 
-    return (
-      isPossible &&
-      html`<${Action} key=${command} view=${view} command=${command} ask=${ask} run=${run}>${label}</${Action}>`
-    )
+    return html`
+      <${Action} key=${command} view=${view} command=${command} isPossible=${Boolean(isPossible)} ...${action}>
+        ${label}
+      </${Action}>
+    `
   })
 }
 
