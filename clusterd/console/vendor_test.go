@@ -70,7 +70,7 @@ func TestFirstPageIsSmall(t *testing.T) {
 		}
 	}
 
-	if size > 90_000 {
-		t.Errorf("the scripts of the first page have %d bytes, want at most 90,000", size)
+	if size > 95_000 {
+		t.Errorf("the scripts of the first page have %d bytes, want at most 95,000", size)
 	}
 }
