@@ -28,9 +28,9 @@ func (c crm) check(err error) {
 	}
 }
 
-// apply declares the product as a CI job would, and waits until all its parts have the release and the password.
+// apply declares the product as Terraform would, and waits until all its parts have the release and the password.
 func (c crm) apply(release int, password string) (passwordRef string) {
-	ctx, cl := c.t.Context(), c.ClientFrom(api.Origin{Run: fmt.Sprint(release, password)})
+	ctx, cl := c.t.Context(), c.Client()
 	meta := func(name string) api.Meta {
 		return api.Meta{Namespace: api.DefaultNamespace, Name: name, Labels: map[string]string{"product": "crm"}}
 	}

@@ -188,7 +188,7 @@ func TestUndoOfAProduct(t *testing.T) {
 		"setting changed since": {"web": {released + "; crm:2 env=b @20", back}},
 		"several images": {
 			"web":    {"crm:1; crm:2 run=7 @10", back},
-			"api":    {"api:1; api:2 @9", "stays"}, // equal tags prove nothing
+			"api":    {"api:1; api:2 @9", "api:1 secret=0"},
 			"worker": {"work:a; work:b run=7 @9", "work:a secret=0"},
 			"db":     {"postgres:1; postgres:2 run=7 @9", "stays"},
 		},

@@ -38,10 +38,20 @@ func (u undoable) findRelease() *release {
 	return nil
 }
 
-// isPartOf reports whether two changes of images belong to one release: they have the same new image, or come from the
-// same run of a pipeline.
+// isPartOf reports whether two changes of images belong to one release: they have the same new image, come from the
+// same run of a pipeline, or lead from the same tag to the same tag, as with frontend:1.5 and backend:1.5.
 func (r release) isPartOf(other release) bool {
-	return r.to == other.to || (r.run != "" && r.run == other.run)
+	readTag := func(image string) string {
+		ref, _ := api.ParseImage(image) // the API server has validated it
+		return ref.Tag
+	}
+
+	from, to := readTag(r.from), readTag(r.to)
+
+	isSameRun := r.run != "" && r.run == other.run
+	hasSameTags := from != to && from == readTag(other.from) && to == readTag(other.to)
+
+	return r.to == other.to || isSameRun || hasSameTags
 }
 
 // isStateful reports whether the object is a stateful app. Its previous version may be unable to read its data, so it
