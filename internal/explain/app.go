@@ -188,7 +188,10 @@ func (d *diagnosis) addCanary(a *api.App) {
 
 	for _, warning := range ListCheckWarnings(ro.Checks) {
 		cause := newCause(d.object, api.ReasonCanaryHeld, warning, "")
-		cause.Advice = advise("If that is not intended: %s", abort)
+		if !isHeld(a) { // otherwise the wait has the way out
+			cause.Advice = advise("If that is not intended: %s", abort)
+		}
+
 		d.addWarnings(cause)
 	}
 }
@@ -209,7 +212,10 @@ func (d *diagnosis) addRollback(a *api.App) {
 		d.addToSummary("Generation %d failed and was rolled back", failed.Generation)
 	}
 
-	if failed.Cause != nil {
+	// The cause is about a version that no longer runs, so it does not belong into the summary.
+	d.isSummarized = d.isSummarized || len(d.causes) == 0
+
+	if failed.Cause != nil && cause.Reason != api.ReasonAborted {
 		d.addCause(api.SeverityNotice, d.object, cause, failed.EndedAt)
 	}
 

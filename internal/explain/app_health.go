@@ -86,14 +86,11 @@ func (d *diagnosis) assessApp(a *api.App) {
 		if st.Ready == 0 {
 			d.addWaitForNode(api.ReasonAppUnavailable, "is unavailable")
 		} else {
-			d.addWaitForNode(api.ReasonAppDegraded, "is degraded")
+			d.addWaitForNode(api.ReasonAppDegraded, "fails in part")
 		}
-	case isShort || isDroppingPort:
-		// Calling the app healthy would end its earlier problem before the pods are back.
-		d.isUndecided = true
-	case refusal.Reason != "":
+	case refusal.Reason != "" && !isShort && !isDroppingPort:
 		d.addMainProblem(refusal)
-	case ro.Phase == api.RolloutPaused || ro.Phase == api.RolloutFailed && !hasRecovered(a):
+	case !isChanging && (ro.Phase == api.RolloutPaused || ro.Phase == api.RolloutFailed && !hasRecovered(a)):
 		message := fmt.Sprintf("has failed to roll out generation %d", ro.Generation)
 		if outdated := describeOutdatedSecrets(&ro); outdated != "" {
 			message += ", and " + outdated
@@ -106,6 +103,9 @@ func (d *diagnosis) assessApp(a *api.App) {
 			Message:   message,
 			Detail:    st.Message,
 		})
+	case isShort || isDroppingPort:
+		// Calling the app healthy would end its earlier problem before the pods are back.
+		d.isUndecided = true
 	}
 }
 
@@ -271,7 +271,7 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) api.Findin
 		p.Message = fmt.Sprintf("is unavailable: 0 of %d pods work", desired)
 	case working < desired:
 		p.Reason = api.ReasonAppDegraded
-		p.Message = fmt.Sprintf("is degraded: %d of %d pods work", working, desired)
+		p.Message = fmt.Sprintf("fails in part: %d of %d pods work", working, desired)
 	default:
 		// Enough pods work, so only additional ones fail, such as those of a rollout.
 		p.Reason = api.ReasonRolloutFailed
@@ -325,14 +325,14 @@ func findRefusal(pods []*api.Pod, now time.Time) api.Finding {
 		return api.Finding{
 			Reason:    api.ReasonAppDegraded,
 			RootCause: api.ReasonPortClosed,
-			Message:   fmt.Sprintf("is degraded: %d of %d pods do not listen on their service's port", closed, len(pods)),
+			Message:   fmt.Sprintf("fails in part: %d of %d pods do not listen on their service's port", closed, len(pods)),
 		}
 	case limited > 0:
 		return api.Finding{
 			Reason:    api.ReasonAppDegraded,
 			RootCause: api.ReasonLimitReached,
 			Since:     first.Since,
-			Message: fmt.Sprintf("is degraded: %d of %d pods have run out of %s",
+			Message: fmt.Sprintf("fails in part: %d of %d pods have run out of %s",
 				limited, len(pods), nameResource(first.Resource)),
 		}
 	}

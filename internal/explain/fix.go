@@ -298,7 +298,7 @@ func fixOfReason(c api.Cause, s subject) string {
 	case api.ReasonStillAttached:
 		return "Bring the node back, or confirm that it is off. Details: " + listVolumes
 	case api.ReasonVolumeSize:
-		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
+		return "If a running pod prevents the change, restart its app: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + ". The node tries again."
 	case api.ReasonDiskFull:
 		return "Free space on the disk of the node. " +
@@ -315,7 +315,7 @@ func fixOfReason(c api.Cause, s subject) string {
 
 		const raise = "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
 		if len(c.Log) > 0 {
-			return "Look in the log lines for what the program waits for. " + raise
+			return "Correct what the cause or the log lines name, such as the port of a health check. " + raise
 		}
 
 		return raise

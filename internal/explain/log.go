@@ -9,7 +9,7 @@ import (
 // timeOrAddressRE matches a time of day, a Unix time, or an IP address in a log line. Only a client's port, which has
 // five digits, belongs to the address: another port is another service.
 var timeOrAddressRE = regexp.MustCompile(
-	`\d\d:\d\d:\d\d([.,]\d+)?|\b1\d{9}(\d{3}|\.\d+)?\b|(\b\d+(\.\d+){3}|\[[\da-f]*:[\da-f]*:[\da-f:]+\])(:\d{5}\b)?`,
+	`\d\d(:\d\d){2,}([.,]\d+)?|\b1\d{9}(\d{3}|\.\d+)?\b|(\b\d+(\.\d+){3}|\[[\da-f]*:[\da-f]*:[\da-f:]+\])(:\d{5}\b)?`,
 )
 
 // FoldRepeatedLines replaces log lines that follow each other, and differ only in times and addresses, by the last of

@@ -50,3 +50,14 @@ func TestOnlyTimesAndAddressesAreIgnored(t *testing.T) {
 		}
 	}
 }
+
+func TestLinesOfAnAccessLogAreFolded(t *testing.T) {
+	got := FoldRepeatedLines([]string{
+		`10.89.2.102 - - [10/Jan/2027:11:24:06 +0000] "GET / HTTP/1.1" 500 7`,
+		`10.89.2.103 - - [10/Jan/2027:11:24:07 +0000] "GET / HTTP/1.1" 500 7`,
+	})
+
+	if len(got) != 1 {
+		t.Errorf("got %q, want one line", got)
+	}
+}

@@ -187,6 +187,11 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	}
 
 	name, container := blockingContainer(p)
+	// The container of a job exits a moment before its pod has succeeded.
+	if exit := container.Last; p.Spec.Job != "" && exit != nil && exit.Code == 0 && !exit.OOM && exit.KilledBy == "" {
+		return nil, api.StateProgressing
+	}
+
 	reason, message := explainNotReady(p, name, container)
 
 	switch reason {

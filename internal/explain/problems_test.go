@@ -133,6 +133,14 @@ func TestListProblems(t *testing.T) {
 		"normal rollout":  {[]string{app(rolling), pod("w1", `"reason":"pulling"`)}, "undecided"},
 		"failing rollout": {[]string{app(`"ready":3,` + rolling), ready, ready, crashing}, "rollout_failed:crash_loop"},
 		"paused rollout":  {[]string{app(`"ready":2,"rollout":{"phase":"paused"}`)}, "rollout_failed"},
+		"failed, and its pod starts again": {
+			[]string{
+				app(`"ready":1,"rollout":{"phase":"failed"}`),
+				ready,
+				pod("w1", "") + `,"meta":{"created_at":"2026-03-02T11:59:00Z"}`,
+			},
+			"rollout_failed",
+		},
 		"failed, but well": {
 			[]string{app(`"ready":2,"updated":2,"replicas":2,"rollout":{"phase":"failed"}`)},
 			"",

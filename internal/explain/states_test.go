@@ -306,3 +306,23 @@ func TestAlertsStayOpenOnlyWhileTheirEndIsUnknown(t *testing.T) {
 		}
 	}
 }
+
+func TestJobThatIsAboutToSucceedIsNotDegraded(t *testing.T) {
+	objects := parseObjects(t,
+		`job j "status":{"runs":[{"name":"r","phase":"running"}]}`,
+		`pod p "spec":{"job":"j","run":"r","node":"w1"},"status":{"phase":"running",`+
+			`"containers":{"main":{"state":"exited","last":{"code":0}}}}`)
+
+	if x := why(objects[0], objects[1]); x.State != api.StateProgressing {
+		t.Errorf("got %+v, want it progressing", x)
+	}
+}
+
+func TestFullVolumeThatCannotGrowSaysSo(t *testing.T) {
+	volume := parseProblemObject(t, `volume data "effective":{"size":"2Gi"},"status":{"reason":"volume_full",`+
+		`"data":{"size":"1Gi","space_percent":99,"reason":"node_error"}}`)
+
+	if got := findProblem(problemTime, volume); !strings.Contains(got.Fix, "restart its app") {
+		t.Errorf("got %+v, want the way to its new size", got)
+	}
+}

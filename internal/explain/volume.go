@@ -19,6 +19,11 @@ func (d *diagnosis) diagnoseVolume(v *api.Volume) {
 		d.addCause(severity, d.object, api.Cause{Reason: reason, Node: st.Node, Message: message}, time.Time{})
 	}
 
+	// This comes first, because it says why raising the size of a full volume has not helped.
+	if problem := api.VolumeSizeProblem(v); problem != "" {
+		add(api.SeverityNotice, api.ReasonVolumeSize, name+" "+problem)
+	}
+
 	switch {
 	case st.IsHeld():
 		// A volume is held while its data is missing or in doubt. Pods wait, so that they do not get wrong data.
@@ -44,10 +49,6 @@ func (d *diagnosis) diagnoseVolume(v *api.Volume) {
 	if st.Move.Step != "" && !st.Move.IsCommitted() {
 		cause := api.Cause{Reason: api.ReasonVolumeMoving, Node: st.Node, Message: name + " " + api.DescribeMove(v)}
 		d.addCause(api.StateProgressing, d.object, cause, st.Move.StartedAt)
-	}
-
-	if problem := api.VolumeSizeProblem(v); problem != "" {
-		add(api.SeverityNotice, api.ReasonVolumeSize, name+" "+problem)
 	}
 
 	node := d.cluster.readNode(st.Node)
@@ -94,13 +95,15 @@ func (d *diagnosis) assessData(v *api.Volume) {
 		d.addProblem(api.Finding{Reason: st.Reason, Message: "gets errors from its driver"})
 	}
 
-	switch space, inodes := st.Data.SpacePercent, st.Data.InodesPercent; {
-	case max(space, inodes) < api.VolumeFullPercent:
-	case space >= inodes:
-		d.addProblem(api.Finding{Reason: api.ReasonVolumeFull, Message: fmt.Sprintf("is %d%% full", space)})
-	default:
-		message := fmt.Sprintf("uses %d%% of its inodes, which limit the number of files", inodes)
-		d.addProblem(api.Finding{Reason: api.ReasonVolumeFull, Message: message})
+	space, inodes := st.Data.SpacePercent, st.Data.InodesPercent
+
+	full := api.Finding{Reason: api.ReasonVolumeFull, Message: fmt.Sprintf("is %d%% full", space)}
+	if inodes > space {
+		full.Message = fmt.Sprintf("uses %d%% of its inodes, which limit the number of files", inodes)
+	}
+
+	if max(space, inodes) >= api.VolumeFullPercent {
+		d.addProblemOf(full, func(f api.Finding) bool { return f.Reason == full.Reason || f.Reason == api.ReasonVolumeSize })
 	}
 }
 

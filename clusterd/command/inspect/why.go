@@ -109,7 +109,10 @@ func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 
 	fmt.Fprintf(w, ": %s\n", x.Summary)
 
-	events := slices.Clone(x.Events)
+	// clusterd describe has all events. Here they would push the causes off the screen.
+	const maxEvents = 5
+
+	events := slices.Clone(x.Events[max(0, len(x.Events)-maxEvents):])
 
 	for i, same := range explain.GroupCauses(x.Causes) {
 		printCause(w, same[0], same[1:], i == 0 && isHeadline(x, same[0]))

@@ -76,7 +76,7 @@ func (c *haCluster) stallStandbys(t *testing.T) {
 	defer signalAll(receivers, syscall.SIGCONT)
 
 	testkit.Eventually(t, "status reports both standbys", func() bool {
-		return strings.Contains(c.try("status"), "is degraded: 1 of 3 pods work")
+		return strings.Contains(c.try("status"), "fails in part: 1 of 3 pods work")
 	})
 
 	within := time.Now()
@@ -97,7 +97,7 @@ func (c *haCluster) pauseReplay(t *testing.T) {
 	}
 
 	testkit.Eventually(t, "status reports both standbys", func() bool {
-		return strings.Contains(c.try("status"), "is degraded: 1 of 3 pods work")
+		return strings.Contains(c.try("status"), "fails in part: 1 of 3 pods work")
 	})
 }
 
