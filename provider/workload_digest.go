@@ -232,7 +232,7 @@ func lookUpDigests[O api.Any](
 }
 
 // withDigests returns a copy of r whose requests carry the digests that the plan changes. The cluster keeps the
-// others, also if somebody has deployed another one since the plan.
+// others, also if somebody has deployed another one since the plan. Its writes name the accepted undone images.
 func (r *kindResource[O]) withDigests(o, previous O, plan, prior hcl.Attributes) *kindResource[O] {
 	template := getPodTemplate(o.GetSpec())
 	if template == nil {
@@ -259,7 +259,8 @@ func (r *kindResource[O]) withDigests(o, previous O, plan, prior hcl.Attributes)
 		}
 	}
 
-	pinned.objects = r.objects.WithDigests(changed)
+	isNoImage := func(ref string) bool { return !strings.HasPrefix(ref, "image/") }
+	pinned.objects = r.objects.WithDigests(changed, slices.DeleteFunc(slices.Clone(r.cluster.accepted), isNoImage)...)
 
 	return &pinned
 }

@@ -4,6 +4,7 @@ package provider_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -57,8 +58,22 @@ func testUndoneImage(t *testing.T, c *cluster) {
 	w.expect(0, "plan -var=ignore=true")
 	w.expect(1, "plan -destroy", "Error: "+summary, "-refresh=false")
 
+	// The cluster refuses the image in any write, such as that of clusterd set image.
+	app := c.getApp(t, "default", "undone")
+	app.Spec.Image = "undone:2"
+
+	if _, err := apps.Put(t.Context(), app); !api.Is(err, api.Invalid) || !strings.Contains(err.Error(), "undid") {
+		t.Fatalf("a write of the undone image: got %v, want a refusal", err)
+	}
+
 	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "image/undone:2"
-	w.expect(0, "plan", "Warning: "+summary)
+	w.expect(0, "plan -out=accepted", "Warning: "+summary)
+
+	delete(w.env, "CLUSTERD_ACCEPT_EFFECTS")
+	w.expect(1, "apply accepted", "undid undone:2")
+
+	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "image/undone:2"
+	w.expect(0, "apply -auto-approve", "1 changed")
 
 	delete(w.env, "CLUSTERD_ACCEPT_EFFECTS")
 	w.run(0, "destroy", "-auto-approve", "-refresh=false")

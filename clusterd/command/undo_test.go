@@ -211,6 +211,8 @@ func TestProductGoesBackWithOneCommand(t *testing.T) {
 		}
 	}
 
+	refused(t, "undid crm:2", "set", "image", "web", "crm:2")
+	refused(t, "undid exit-0:2", "set", "image", "job/report", "exit-0:2")
 	requireUndone("2", "spec.image spec.sidecars.proxy.image", "spec.image")
 	requireUndone("3", "", "")
 

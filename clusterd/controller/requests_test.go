@@ -385,7 +385,7 @@ func TestUndoIsNotJudged(t *testing.T) {
 		tc.requirePhase(tc.waitForRollout("web", undone.Meta.Generation, time.Minute), api.RolloutComplete)
 
 		// The next change is judged again.
-		tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
+		tc.rollOut("web", fmt.Sprintf(visitedSpec, "3", ""), time.Minute)
 		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", ""), time.Minute), api.RolloutRolledBack)
 	})
 }

@@ -8,10 +8,10 @@ import (
 )
 
 // WithDigests returns a client whose writes and plans of an app or job use these digests, given by image
-// reference, wherever the tags point now.
-func (k *Editor[O]) WithDigests(digests map[string]string) *Editor[O] {
+// reference, wherever the tags point now. Its writes may bring back the accepted undone images, such as image/shop:1.5.
+func (k *Editor[O]) WithDigests(digests map[string]string, accepted ...string) *Editor[O] {
 	pinned := *k
-	pinned.digests = digests
+	pinned.digests, pinned.accepted = digests, accepted
 
 	return &pinned
 }
@@ -23,13 +23,13 @@ func (k *Editor[O]) LookUpDigests(ctx context.Context, o O) (map[string]string, 
 	return plan.Images, err
 }
 
-// addDigests returns the query with the digests of WithDigests.
-func addDigests(query url.Values, digests map[string]string) url.Values {
-	if len(digests) == 0 {
+// addDigests returns the query with the digests and accepted images of WithDigests.
+func addDigests(query url.Values, digests map[string]string, accepted ...string) url.Values {
+	if len(digests) == 0 && len(accepted) == 0 {
 		return query
 	}
 
-	all := url.Values{}
+	all := url.Values{"accept": accepted}
 	maps.Copy(all, query)
 
 	for _, reference := range slices.Sorted(maps.Keys(digests)) {

@@ -21,9 +21,10 @@ import (
 // Go compiles its methods again in each package that uses a kind. So it has only those that most callers need: the
 // others are functions, such as Watch and Follow, or belong to Editor.
 type Kind[O api.Any] struct {
-	client  *Client
-	kind    *api.Kind[O]
-	digests map[string]string // of images by reference; see WithDigests
+	client   *Client
+	kind     *api.Kind[O]
+	digests  map[string]string // of images by reference; see WithDigests
+	accepted []string          // undone images; see WithDigests
 }
 
 // Of returns a typed client for the objects of kind k.
@@ -137,7 +138,7 @@ func (k *Kind[O]) send(
 			return resultOrZero(k.kind.Make(), err)
 		}
 
-		query = addDigests(query, k.digests)
+		query = addDigests(query, k.digests, k.accepted...)
 	}
 
 	out := k.kind.Make()

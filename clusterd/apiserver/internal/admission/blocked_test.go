@@ -36,6 +36,7 @@ var finalRejections = map[string]int{
 	"checkServersKnow":        1,
 	"checkNodesKnow":          1,
 	"checkContentSizes":       2,
+	"admitPodTemplate":        1,
 	"checkOwnMetric":          1,
 	"checkProtections":        1,
 	"ParseStatus":             1,

@@ -28,6 +28,8 @@ type Write struct {
 	ResolveImages bool
 	// Digests are the digests that the caller has chosen for images, by reference.
 	Digests map[string]string
+	// Accepted are the undone images that the write may bring back, such as image/shop:1.5.
+	Accepted []string
 	// Takeover makes another Terraform resource the manager of the object.
 	Takeover Takeover
 

@@ -66,6 +66,7 @@ func parseWriteOptions(r *httpapi.Request, in *admission.Write) error {
 	}
 
 	query := r.URL.Query()
+	in.Accepted = query["accept"]
 
 	if text := query.Get("rollout"); text != "" {
 		number, err := strconv.ParseInt(text, 10, 64)

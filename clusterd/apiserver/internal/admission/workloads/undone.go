@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// An app or job remembers the images that a user has undone, so that the next apply of the unchanged configuration does
-// not release them again (decision 114). Only plans are checked: a write that has such an image ends its record.
+// An app or job remembers the images that a user has undone, so that the next run of the unchanged pipeline does not
+// release them again (decision 114). A write that accepts such an image, or restores its rollout, ends its record.
 
 // maxUndone is how many undone images an app or job remembers.
 const maxUndone = 16
@@ -57,27 +57,31 @@ func listImages(t api.PodTemplate) []string {
 	return slices.Compact(slices.Sorted(maps.Values(t.Images())))
 }
 
-// warnUndoneImages adds a warning for each image of a planned write that a user has undone in the stored app or job,
-// which may be nil. The provider makes it an error.
-func warnUndoneImages(p *admission.Plan, stored *state.Object, w *workloadState) {
+// findUndoneImages returns a warning for each image of a write that a user has undone in the stored app or job, which
+// may be nil. It leaves out the accepted ones, such as image/shop:1.5.
+func findUndoneImages(
+	t *admission.Txn, stored *state.Object, declared api.PodTemplate, digests map[string]string, accepted ...string,
+) (found []api.PlanWarning) {
 	if stored == nil || len(stored.Meta.Undone) == 0 {
-		return
+		return nil
 	}
 
-	_, current := w.workload.GetTemplates(stored.Shared())
+	_, current := admission.ReadPodTemplates(t, stored)
 	running := listImages(current)
-	pinned := w.declared.Pinned(p.Images).ImagePaths()
+	pinned := declared.Pinned(digests).ImagePaths()
 
-	for i, image := range w.declared.ImagePaths() {
+	for i, image := range declared.ImagePaths() {
 		at := slices.IndexFunc(stored.Meta.Undone, func(u api.UndoneImage) bool {
 			return isBroughtBackBy(u, pinned[i].Reference, running)
 		})
-		if at < 0 {
+		// A record without a digest also matches the running build of its tag, which would block even clusterd scale.
+		isRunning := slices.Contains(running, pinned[i].Reference)
+		if at < 0 || isRunning || slices.Contains(accepted, api.Images.Ref("", image.Reference).String()) {
 			continue
 		}
 
 		undone := stored.Meta.Undone[at]
-		p.Warn(api.PlanWarning{
+		found = append(found, api.PlanWarning{
 			Reason:  api.WarnUndoneImage,
 			Path:    "spec." + image.Path,
 			Summary: "This plan brings back the undone image " + api.ShortImage(image.Reference),
@@ -85,6 +89,8 @@ func warnUndoneImages(p *admission.Plan, stored *state.Object, w *workloadState)
 				undone.By, api.ShortImage(undone.Image), stored.Ref(), admission.FormatTime(undone.At)),
 		})
 	}
+
+	return found
 }
 
 // isBroughtBackBy reports whether an image is the undone one: it has the same digest, or the same name where a digest

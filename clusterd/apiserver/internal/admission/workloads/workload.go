@@ -38,6 +38,13 @@ func admitPodTemplate(
 		return nil, err
 	}
 
+	// A plan only warns: the provider knows whether its apply would write the image.
+	undone := findUndoneImages(t, old, declared, digests, in.Accepted...)
+	if len(undone) > 0 && !t.IsPlan && in.RestoreRollout == 0 && t.By.Role == state.RoleUser {
+		return nil, state.Invalid(in.Ref(), api.Errors{{Path: undone[0].Path, Message: undone[0].Message +
+			" Deploy a repaired image. If this one was not at fault, return to it with clusterd rollout undo --to"}})
+	}
+
 	recordUndone(t, old, o, in, effective.Pinned(digests))
 
 	c := admission.PolicyCheck{Namespace: o.Meta.Namespace, Allow: api.Deref(ns.Allow), HasQuota: ns.Quota != nil}
