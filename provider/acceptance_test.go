@@ -57,6 +57,8 @@ func TestAcceptance(t *testing.T) {
 		"RecentClients":            testRecentClients,
 		"Metric":                   testMetric,
 		"UndoneImage":              testUndoneImage,
+		"FailedDeploy":             testFailedDeploy,
+		"ReplacementOfDeployed":    testReplacementOfDeployed,
 		"LoadedTag":                testLoadedTag,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,

@@ -299,18 +299,20 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 	// The attribute unfinished shows what has failed or not ended since the last apply. Without it, the next apply
 	// would have no changes and report success.
 	// The object does not show that a node lacks its protection, so that value stays until an apply has checked again.
-	isAwaited := awaitsProtection(prior)
+	isAwaited, wasDeploy := awaitsProtection(prior), prior[unfinished].Equal(deployUnfinished)
 	if r.canResume() && !isAwaited {
 		prior[unfinished] = hcl.NullString()
 	}
 
 	if r.findProblem != nil {
 		if f := r.findProblem(current); f != nil {
-			r.cluster.problems.Store(current.Ref(), f)
-
-			if !f.isWarning() && !isAwaited {
+			if !f.isWarning() && (wasDeploy || r.hasDeployedImages(current, prior)) {
+				leaveToPipeline(f, prior)
+			} else if !f.isWarning() && !isAwaited {
 				prior[unfinished] = hcl.NewString(f.summary)
 			}
+
+			r.cluster.problems.Store(current.Ref(), f)
 		}
 	}
 
@@ -392,6 +394,10 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	resumes := hcl.IsSet(prior[unfinished]) && !hcl.IsSet(plan[unfinished])
 	hasWork := changesSpec || resumes
 
+	if r.canResume() && !plan[unfinished].IsKnown() {
+		plan[unfinished] = hcl.NullString()
+	}
+
 	if !hasWork || !r.shouldWait(plan) {
 		resp.State.Raw = r.buildUpdatedState(written, plan, resp.State.Raw.Type())
 		return
@@ -410,6 +416,12 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	}
 
 	if fail := r.follow(ctx, r, written); fail != nil {
+		// A change of a variable cannot repair a broken image, and must not keep the pipeline from deploying the next.
+		isOfDeploy := prior[unfinished].Equal(deployUnfinished) && plan["image"].Equal(prior["image"])
+		if isOfDeploy && fail.outcome == follow.Failed && !writer.movedTags[findImage(declared, "spec.image")] {
+			leaveToPipeline(fail, plan)
+		}
+
 		fail.addTo(&resp.Diagnostics)
 
 		if fail.outcome == follow.RolledBack {

@@ -135,6 +135,7 @@ func (r *kindResource[O]) ModifyPlan(
 	case prior == nil:
 		// If the name is unknown until apply, planCreate assumes that it stays the same, and checks replaced.
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
+		r.checkReplacedImage(ctx, c, replaced, &resp.Diagnostics)
 
 		if app, isApp := any(o).(*api.App); isApp {
 			r.cluster.checkCreatedApp(ctx, createdApp{App: app, plan: plan}, replaced, &resp.Diagnostics)
@@ -204,9 +205,13 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 	if r.canResume() {
 		// The attribute unfinished shows what has failed or not ended since the last apply. If the refresh has set it,
 		// null makes the plan an update, whose apply retries or waits.
-		plan[unfinished] = hcl.NullString()
-		if prior != nil && !plan.GetBool("wait", true) {
+		switch isDeploy := prior[unfinished].Equal(deployUnfinished); {
+		case isDeploy && (!hasSameSpec(o, previous) || len(c.unknown) > 0 || len(c.movedTags) > 0):
+			plan[unfinished] = hcl.UnknownString() // the change may repair it
+		case isDeploy, prior != nil && !plan.GetBool("wait", true):
 			plan[unfinished] = prior[unfinished] // apply will not wait for it
+		default:
+			plan[unfinished] = hcl.NullString()
 		}
 	}
 

@@ -1,6 +1,8 @@
 package provider
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,6 +14,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
@@ -24,9 +27,9 @@ const ignoreImageChanges = "ignore_image_changes"
 
 var ignoreImageChangesAttribute = schema.BoolAttribute{
 	Optional: true,
-	MarkdownDescription: "Use `image` only to create or replace the object, so that you can deploy later images " +
-		"with `clusterd set image`. Unlike `ignore_changes = [image]`, you can set it from a variable, and it also " +
-		"ignores a new build that you load under the same tag. Default: `false`.",
+	MarkdownDescription: "Use `image` only to create the object, so that you can deploy later images with " +
+		"`clusterd set image`. Unlike `ignore_changes = [image]`, you can set it from a variable. It also ignores a " +
+		"new build that you load under the same tag, and refuses a replacement with another image. Default: `false`.",
 }
 
 // planIgnoredImage keeps the image of the state if the resource ignores its changes.
@@ -39,6 +42,54 @@ func planIgnoredImage(plan, prior hcl.Attributes, diags *diag.Diagnostics) {
 	if plan.GetBool(ignoreImageChanges, false) {
 		plan["image"] = prior["image"]
 	}
+}
+
+// checkReplacedImage refuses a replacement of old that would start the ignored image, which is old code on today's
+// data. The plan cannot keep the deployed image, because Terraform requires the configured one in a new resource.
+func (r *kindResource[O]) checkReplacedImage(ctx context.Context, c change[O], old api.Ref, diags *diag.Diagnostics) {
+	// Terraform names no replaced object for a tainted resource, or for one with a new address.
+	old = cmp.Or(old, r.getRef(c.planned.GetMeta()))
+	if !c.plan.GetBool(ignoreImageChanges, false) || len(r.cluster.inventory.get(old).claims) == 0 {
+		return
+	}
+
+	now, exists := findForPlan(ctx, r, old)
+	if !exists || r.hasNeverWorked(now) { // another image is how a failed creation is repaired
+		return
+	}
+
+	template := getPodTemplate(c.planned.GetSpec())
+	planned := cmp.Or(template.Pinned(readDigests(template, c.plan)).Image, "an image that is not known yet")
+	deployed := getPodTemplate(now.GetEffective()).Image
+
+	// Either image may lack its digest.
+	if !strings.HasPrefix(deployed+"@", planned+"@") && !strings.HasPrefix(planned, deployed+"@") {
+		diags.AddAttributeError(path.Root("image"), "The replacement would not keep the deployed image",
+			fmt.Sprintf("It would start %s in place of the deployed image. Set image = %q. To change the image on "+
+				"purpose, set %s = false for this apply.", api.ShortImage(planned), deployed, ignoreImageChanges))
+	}
+}
+
+// deployUnfinished is the value of the attribute unfinished for a rollout or run that no apply has begun. The state
+// keeps it until the problem ends, because only the first refresh sees that the images have changed.
+// States store this text, so it must not change.
+var deployUnfinished = hcl.NewString("an image that was deployed outside Terraform has not worked yet")
+
+// hasDeployedImages reports whether an app or job has other images than a state, and not from an apply that was killed.
+func (r *kindResource[O]) hasDeployedImages(now O, state hcl.Attributes) bool {
+	previous, _ := r.readObject(state)
+	template := getPodTemplate(now.GetSpec())
+	isEdited := state.GetBool(ignoreImageChanges, false) || now.GetMeta().EditedAt.Equal(now.GetMeta().WrittenAt)
+
+	return template != nil && isEdited && !maps.Equal(template.Images(), getPodTemplate(previous.GetSpec()).Images())
+}
+
+// leaveToPipeline makes a failure a warning, and notes it in a state. After an error, no repair would be deployed.
+func leaveToPipeline(f *failure, state hcl.Attributes) {
+	state[unfinished] = deployUnfinished
+	f.outcome = follow.NeedsAttention
+	f.detail = "Its image was deployed outside Terraform, so the apply goes on, and does not retry that release. " +
+		"If it has failed, deploy another image with clusterd set image."
 }
 
 // mergeDeployedImages returns the planned object and the one that the plan was made from, both with the images
