@@ -180,7 +180,7 @@ func (d *diagnosis) addCanary(a *api.App) {
 		// The canary may be the cause of a failure, or its repair.
 		if len(d.problems) > 0 {
 			held.Message = "the canary waits to be promoted or aborted"
-			held.Advice = advise("The app is failing. Unless the canary repairs that, abort it: %s", abort)
+			held.Advice = advise("The app is failing. Promote the canary only if it repairs that. Otherwise: %s", abort)
 		}
 
 		d.add(api.StateWaiting, held)

@@ -76,10 +76,11 @@ func (c *Cluster) describeFailure(failed failedRoute) api.Finding {
 
 	f.Advice = advise("Look for the error in the logs: %s", logs)
 
-	// An undo would take back a good release that has only happened to precede the failure of a dependency.
-	if down := c.findStoppedDependency(app.Namespace, listFacts(pods)); down.service != "" {
+	switch down := c.findStoppedDependency(app.Namespace, listFacts(pods)); {
+	case down.service != "": // an undo would take back a good release that has only happened to precede this
 		f.Message = joinSentences(f.Message, human.Capitalize(down.String()))
-	} else if failure.Generation > 0 {
+		f.Advice = advise("Repair that service: %s", whyCommand(api.Services.Ref(app.Namespace, down.service)))
+	case failure.Generation > 0:
 		f.Message += fmt.Sprintf(". The failures began after the rollout of generation %d of app %s",
 			failure.Generation, failure.App)
 		f.Advice = joinAdvice(advise("Restore the previous version: %s", act("rollout undo", app)), f.Advice)

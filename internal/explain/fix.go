@@ -14,10 +14,13 @@ type subject struct {
 	about   api.Ref  // the object that has the cause, such as a volume of the owner; may be unknown
 	pod     *api.Pod // of the cause; nil if it no longer exists, or was not read
 	cluster *Cluster // nil in a client, and in a report
+
+	dataNode *api.Node // the only node on which the pod can run, if that is known
 }
 
 func (d *diagnosis) newSubject(f api.Finding) subject {
 	s := subject{owner: d.object, about: f.Object, pod: find(d.cluster, api.Pods, d.object.Namespace, f.Pod)}
+	s.dataNode = d.cluster.readNode(f.DataNode).node
 
 	// What is behind an address depends on the reader, and takes a search of all services. A report has no time for that.
 	if d.cluster.inquiry != nil {
@@ -180,6 +183,11 @@ func adviseOnReason(c api.Cause, s subject) api.Advice {
 	}
 
 	switch c.Reason {
+	case api.ReasonUnschedulable:
+		if api.Deref(s.dataNode).Spec.Drain != nil {
+			return advise("Only node %s has the data of the pod's volume, and it is drained. While its machine runs: %s",
+				c.DataNode, act("node undrain", s.dataNode.Ref()))
+		}
 	case api.ReasonDraining:
 		return advise("No action needed. Progress: clusterd describe node %s. To cancel the drain: %s",
 			c.Node, act("node undrain", node))

@@ -164,6 +164,7 @@ func findNodeProblem(n *api.Node, now time.Time) api.Finding {
 		return api.Finding{}
 	case health.Verdict == api.VerdictDead || health.Verdict == api.VerdictAgentDown:
 		p.Message = "is down"
+		p.Fix = "Start the machine, or its nodeagent. Pods without local data are replaced meanwhile."
 	case health.Verdict == api.VerdictNotReady || health.Verdict == api.VerdictPartitioned:
 		p.Reason = api.ReasonNodeNotReady
 		p.Message = "is not ready"

@@ -223,7 +223,7 @@ func TestWaitingCanaryHidesNoFailure(t *testing.T) {
 		t.Errorf("got %s (%s): %s, want it failing and waiting, with its requests", x.State, x.Activity, x.Summary)
 	}
 
-	if got := fmt.Sprint(x.Summary, x.Causes[0].Fix, x.Causes[1].Fix); strings.Contains(got, "promote") {
+	if got := fmt.Sprint(x.Summary, x.Causes[0].Actions, x.Causes[1].Actions); strings.Contains(got, "promote") {
 		t.Errorf("got %q, want no advice to promote", got)
 	}
 }
@@ -324,5 +324,16 @@ func TestFullVolumeThatCannotGrowSaysSo(t *testing.T) {
 
 	if got := findProblem(problemTime, volume); !strings.Contains(got.Fix, "restart its app") {
 		t.Errorf("got %+v, want the way to its new size", got)
+	}
+}
+
+func TestPodOfADrainedNodeLeadsToItsUndrain(t *testing.T) {
+	got := findProblem(problemTime, parseObjects(t,
+		`app web "effective":{"replicas":1}`,
+		`pod p "spec":{"app":"web"},"status":{"reason":"unschedulable","data_node":"w1"}`,
+		`node w1 "spec":{"drain":{}}`)...)
+
+	if fmt.Sprint(got.Actions) != "[clusterd node undrain w1]" {
+		t.Errorf("got %+v, want the undrain of the node with its data", got)
 	}
 }

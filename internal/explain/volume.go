@@ -62,7 +62,7 @@ func (d *diagnosis) diagnoseVolume(v *api.Volume) {
 		d.assessData(v)
 		d.assessBackups(v)
 	case health.IsLive(): // only its agent is silent, so its pods may still use it
-		add(api.StateDegraded, api.ReasonVolume, name+" is on node "+st.Node+", whose agent does not answer")
+		add(api.StateDegraded, api.ReasonAgentDown, name+" is on node "+st.Node+", whose agent does not answer")
 	case node.problem.Reason != "":
 		d.waitsFor = []string{st.Node}
 		d.addWaitForNode(api.ReasonVolumeUnavailable, "is unavailable")
