@@ -128,7 +128,11 @@ func testWayOut(t *testing.T, r *runningConsole, c *client.Client) {
 		Actions: []api.Action{
 			{Operation: "rollout abort", Object: pay},
 			{Operation: "route retry", Object: api.Routes.Ref(api.DefaultNamespace, "cart")}, // has no button
-			{Operation: "rollout undo", Object: api.Apps.Ref(api.DefaultNamespace, "cart"), Args: []string{"--to", "1"}},
+			{
+				Operation: "rollout undo",
+				Object:    api.Apps.Ref(api.DefaultNamespace, "cart"),
+				Args:      []string{"--to", "1"},
+			},
 			{Operation: "logs", Object: pay},
 		},
 	})

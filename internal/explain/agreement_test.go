@@ -89,7 +89,10 @@ func newFaultyCluster(t *testing.T, random *rand.Rand) (objects []api.Any) {
 		}
 
 		names := strings.NewReplacer("NODE", fmt.Sprint("w", random.IntN(3)), "APP", fmt.Sprint("a", random.IntN(3)))
-		objects = append(objects, parseProblemObject(t, names.Replace(kind+" "+name+" "+fields+`"status":{`+status+`}`)))
+		objects = append(
+			objects,
+			parseProblemObject(t, names.Replace(kind+" "+name+" "+fields+`"status":{`+status+`}`)),
+		)
 	}
 
 	for i := range 3 {
@@ -150,7 +153,14 @@ func checkViewsAgree(t *testing.T, objects []api.Any) {
 
 		x := cluster.Explain(o, newInquiry())
 		if (x.State != api.StateHealthy || isListed) && (x.State != state.State || x.Activity != state.Activity) {
-			t.Errorf("%s: why says %s (%s), and get says %s (%s)", ref, x.State, x.Activity, state.State, state.Activity)
+			t.Errorf(
+				"%s: why says %s (%s), and get says %s (%s)",
+				ref,
+				x.State,
+				x.Activity,
+				state.State,
+				state.Activity,
+			)
 		}
 
 		checkCauses(t, x, problems)

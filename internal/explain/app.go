@@ -48,7 +48,8 @@ func (d *diagnosis) diagnoseApp(a *api.App) {
 	d.addCannotHeal(st.CannotHeal, "pod", !isShortOfPods(d.main) || d.isCovered())
 
 	if st.Unrouted {
-		d.addWarnings(newCause(d.object, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
+		fix := api.NewNoRouteWarning(a).Message
+		d.addWarnings(newCause(d.object, api.ReasonNoRoute, "no route leads to the app", fix))
 	}
 
 	d.addMajority(a)
@@ -152,15 +153,18 @@ func (d *diagnosis) addPrimary(a *api.App) {
 	d.isSummarized = true
 
 	cause := newCause(d.object, api.ReasonNoPrimary, "no member passes health.primary", "")
-	cause.Advice = advise("The members elect the primary themselves, usually within a minute. To see why they do not: %s",
-		act("logs", d.object))
+	cause.Advice = advise(
+		"The members elect the primary themselves, usually within a minute. To see why they do not: %s",
+		act("logs", d.object),
+	)
 	d.add(api.StateWaiting, cause)
 }
 
 // isHeld reports whether the rollout of an app waits until a user promotes or aborts its canary.
 func isHeld(a *api.App) bool {
 	ro := a.Status.Rollout
-	return ro.Phase == api.RolloutInProgress && !ro.HeldSince.IsZero() && api.Deref(a.Effective.Update).AutoPromote == ""
+	return ro.Phase == api.RolloutInProgress && !ro.HeldSince.IsZero() &&
+		api.Deref(a.Effective.Update).AutoPromote == ""
 }
 
 // addCanary adds that a canary waits for a user, and what speaks against it. It follows the problems of the app.
@@ -239,7 +243,9 @@ func (d *diagnosis) addRollback(a *api.App) {
 	case !isBehindAfterRollback(st) && clock.Since(failed.EndedAt, d.cluster.Now) < rollbackNote:
 		f.Detail = cause.Message
 		f.Fix = "If your configuration still has that change, the next apply tries it again. Otherwise nothing is left " +
-			"to do. This note ends with the next rollout, or after a day. For the cause: " + whyCommand(d.object)
+			"to do. This note ends with the next rollout, or after a day. For the cause: " + whyCommand(
+			d.object,
+		)
 		d.addNote(nameRootCause(f))
 		d.nameStoppedDependency(&d.notes[0], cause.Facts)
 	}

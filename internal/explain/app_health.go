@@ -113,7 +113,9 @@ func (d *diagnosis) assessApp(a *api.App) {
 // to act.
 func hasRecovered(a *api.App) bool {
 	st := &a.Status
-	return st.Rollout.Phase == api.RolloutFailed && min(st.Updated, st.Ready) >= api.Desired(a) && st.Updated == st.Replicas
+	isUpdated := min(st.Updated, st.Ready) >= api.Desired(a) && st.Updated == st.Replicas
+
+	return st.Rollout.Phase == api.RolloutFailed && isUpdated
 }
 
 // isShortOfPods reports whether a problem is that an app has too few pods that work.
@@ -325,7 +327,11 @@ func findRefusal(pods []*api.Pod, now time.Time) api.Finding {
 		return api.Finding{
 			Reason:    api.ReasonAppDegraded,
 			RootCause: api.ReasonPortClosed,
-			Message:   fmt.Sprintf("fails in part: %d of %d pods do not listen on their service's port", closed, len(pods)),
+			Message: fmt.Sprintf(
+				"fails in part: %d of %d pods do not listen on their service's port",
+				closed,
+				len(pods),
+			),
 		}
 	case limited > 0:
 		return api.Finding{

@@ -60,7 +60,10 @@ func TestApplyWaitsOnlyForWhatConcernsTheRoute(t *testing.T) {
 			}
 
 			for i := range 12 {
-				objects = append(objects, parse(t, &api.Pod{}, fmt.Sprint(i), `"spec":{"app":"web"},"status":{`+c.pods+`}`))
+				objects = append(
+					objects,
+					parse(t, &api.Pod{}, fmt.Sprint(i), `"spec":{"app":"web"},"status":{`+c.pods+`}`),
+				)
 			}
 
 			cluster := Cluster{Objects: objectlist.New(objects...), Now: time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)}

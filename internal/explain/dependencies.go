@@ -12,23 +12,23 @@ import (
 // addDependencies adds what is wrong with the nodes and volumes of pods, and processes that were killed in running
 // containers.
 func (d *diagnosis) addDependencies(pods []*api.Pod) {
-	var oldest *api.Volume // has the oldest backup
+	var backedUp []*api.Volume
 
 	for _, p := range listLive(pods) {
 		d.addOOMKills(p)
 		d.addNode(p)
 
 		for _, u := range p.Spec.Uses() {
-			v := d.addVolume(u.Name, p.Status.Ready)
-
-			isBackedUp := v != nil && v.Effective.Backup.IsEnabled()
-			if isBackedUp && (oldest == nil || v.Status.Backup.LastGood.Time.Before(oldest.Status.Backup.LastGood.Time)) {
-				oldest = v
+			if v := d.addVolume(u.Name, p.Status.Ready); v != nil && v.Effective.Backup.IsEnabled() {
+				backedUp = append(backedUp, v)
 			}
 		}
 	}
 
-	if oldest != nil {
+	if len(backedUp) > 0 {
+		oldest := slices.MinFunc(backedUp, func(a, b *api.Volume) int {
+			return a.Status.Backup.LastGood.Time.Compare(b.Status.Backup.LastGood.Time)
+		})
 		d.addToSummary("Last good backup of volume %s: %s", oldest.Meta.Name, api.DescribeLastBackup(oldest))
 	}
 }
@@ -116,8 +116,11 @@ func (d *diagnosis) addNode(p *api.Pod) {
 
 	// The usual fix for a lost node does not apply if one of its pods is not replaced until an operator acts.
 	if isPinnedBy(cause.Cause, p) {
-		cause.Advice = advise("Start node %s again: pods wait for it, and are not replaced. If the machine stays off: %s",
-			name, act("node confirm-off", n.Ref()))
+		cause.Advice = advise(
+			"Start node %s again: pods wait for it, and are not replaced. If the machine stays off: %s",
+			name,
+			act("node confirm-off", n.Ref()),
+		)
 	}
 
 	// The pods of a node that no longer reports may still count as ready.

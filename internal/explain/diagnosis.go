@@ -121,16 +121,10 @@ func (d *diagnosis) addFindings(o api.Any) {
 
 // describeDeletion returns what the deletion of an object waits for, if its status tells.
 func describeDeletion(o api.Any) string {
-	message := ""
+	app, _ := o.(*api.App)
+	job, _ := o.(*api.Job)
 
-	switch o := o.(type) {
-	case *api.App:
-		message = o.Status.Message
-	case *api.Job:
-		message = o.Status.Message
-	}
-
-	return cmp.Or(message, "it is being deleted")
+	return cmp.Or(api.Deref(app).Status.Message, api.Deref(job).Status.Message, "it is being deleted")
 }
 
 // setActivity sets what the status of the object says that it does, and makes that the summary.

@@ -21,8 +21,9 @@ func FindDomainProblem(d *api.Domain, route *api.Route) *api.Finding {
 				inNamespace("clusterd delete domain "+d.Spec.Host, d.Meta.Namespace)))
 	}
 
+	ref := api.Routes.Ref(d.Meta.Namespace, d.Spec.Route)
 	problem := newCause(d.Ref(), reason, d.Status.Issuance.Message, "")
-	problem.Advice = adviseToRetry(findDomainFix(reason, route), d.Status.Issuance, api.Routes.Ref(d.Meta.Namespace, d.Spec.Route))
+	problem.Advice = adviseToRetry(findDomainFix(reason, route), d.Status.Issuance, ref)
 
 	return &problem
 }

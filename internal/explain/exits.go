@@ -15,7 +15,7 @@ const (
 )
 
 // addLastExits adds how containers that run again have ended in the past day. Of those that ended in the same way, it
-// names the latest.
+// names the latest. None is milder than minSeverity.
 func (d *diagnosis) addLastExits(pods []*api.Pod, minSeverity string) {
 	type exit struct {
 		pod       *api.Pod
@@ -54,11 +54,7 @@ func (d *diagnosis) addLastExits(pods []*api.Pod, minSeverity string) {
 		c.OOM = e.OOM
 		c.NodeOOM = e.OOM && hasNoMemoryLimit(e.pod, e.container)
 
-		if severity := d.rateExit(e.At); isWorse(severity, minSeverity) {
-			d.add(severity, c)
-		} else {
-			d.add(minSeverity, c)
-		}
+		d.add(severities[max(rank(d.rateExit(e.At)), rank(minSeverity))], c)
 	}
 }
 

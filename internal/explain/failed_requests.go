@@ -16,11 +16,29 @@ type failedRoute struct {
 
 // addFailedRequests adds the routes whose requests an app keeps failing. The problem of the first one covers the app.
 func (d *diagnosis) addFailedRequests(a *api.App) {
-	c := d.cluster
-	byApp := remember(c.failures, a.Meta.Namespace, func() map[string][]failedRoute {
+	failures := slices.Clone(d.cluster.indexFailures(a.Meta.Namespace)[a.Meta.Name])
+	failures = slices.DeleteFunc(failures, func(f failedRoute) bool { return isOfOutage(f.failure, d) })
+
+	for _, failed := range failures {
+		d.add(api.StateFailing, d.cluster.describeFailure(failed))
+	}
+
+	if len(failures) > 0 {
+		d.addProblem(api.Finding{
+			Reason:    api.ReasonRequestsFailed,
+			Since:     failures[0].failure.Since,
+			Message:   "keeps failing requests of route " + failures[0].route.Meta.Name,
+			CoveredBy: api.FindingID{Object: failures[0].route.Ref(), Reason: api.ReasonRouteFailing},
+		})
+	}
+}
+
+// indexFailures returns the failures of the routes of a namespace, by app.
+func (c *Cluster) indexFailures(namespace string) map[string][]failedRoute {
+	return remember(c.failures, namespace, func() map[string][]failedRoute {
 		byApp := map[string][]failedRoute{}
 
-		for _, r := range list(c, api.Routes, a.Meta.Namespace) {
+		for _, r := range list(c, api.Routes, namespace) {
 			for _, failure := range r.Status.ListFailures() {
 				if !r.Meta.IsDeleting() {
 					byApp[failure.App] = append(byApp[failure.App], failedRoute{r, failure})
@@ -30,26 +48,6 @@ func (d *diagnosis) addFailedRequests(a *api.App) {
 
 		return byApp
 	})
-
-	var first failedRoute
-
-	for _, failed := range slices.Backward(byApp[a.Meta.Name]) {
-		if isOfOutage(failed.failure, d) {
-			continue
-		}
-
-		first = failed
-		d.add(api.StateFailing, c.describeFailure(failed))
-	}
-
-	if first.route != nil {
-		d.addProblem(api.Finding{
-			Reason:    api.ReasonRequestsFailed,
-			Since:     first.failure.Since,
-			Message:   "keeps failing requests of route " + first.route.Meta.Name,
-			CoveredBy: api.FindingID{Object: first.route.Ref(), Reason: api.ReasonRouteFailing},
-		})
-	}
 }
 
 // describeFailure returns the cause that an app keeps failing requests of a route.

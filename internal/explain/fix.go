@@ -185,7 +185,7 @@ func adviseOnReason(c api.Cause, s subject) api.Advice {
 	switch c.Reason {
 	case api.ReasonUnschedulable:
 		if api.Deref(s.dataNode).Spec.Drain != nil {
-			return advise("Only node %s has the data of the pod's volume, and it is drained. While its machine runs: %s",
+			return advise("Only node %s has the pod's data, and it is drained. While its machine runs: %s",
 				c.DataNode, act("node undrain", s.dataNode.Ref()))
 		}
 	case api.ReasonDraining:
@@ -195,10 +195,14 @@ func adviseOnReason(c api.Cause, s subject) api.Advice {
 		return advise("Look for a process that survives SIGKILL or a busy mount on the node. "+
 			"A reboot of the node stops the pod. If the machine is off: %s", act("node confirm-off", node))
 	case api.ReasonRestoreFailed: // only a user can choose the backup, so these commands are no actions
-		return advise("Check the volume's attribute from, its secret, the repository, and the free disk space. "+
-			"Node %s tries again. To restore another backup:\n  %s\n"+
-			"If the volume is a copy, choose another backup of its origin:\n  %s",
-			c.Node, act("volume restore", volume).String()+" --at ID", act("volume refresh", volume).String()+" --at ID")
+		return advise(
+			"Check the volume's attribute from, its secret, the repository, and the free disk space. "+
+				"Node %s tries again. To restore another backup:\n  %s\n"+
+				"If the volume is a copy, choose another backup of its origin:\n  %s",
+			c.Node,
+			act("volume restore", volume).String()+" --at ID",
+			act("volume refresh", volume).String()+" --at ID",
+		)
 	case api.ReasonBackupFailed, api.ReasonBackupOverdue:
 		return advise("Check the volume's attribute backup, its secret, the repository, and the free disk space. "+
 			"Then try again: %s", act("volume backup", volume))

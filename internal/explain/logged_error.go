@@ -48,10 +48,10 @@ func (d *diagnosis) readLoggedError() *api.LoggedError {
 	}
 
 	// A range of time shows the error however much the pod logs afterwards, and also after a restart.
-	format := func(d time.Duration) string { return logged.At.Add(d).UTC().Format(time.RFC3339) }
+	format := func(n int) string { return logged.At.Add(time.Duration(n) * time.Second).UTC().Format(time.RFC3339) }
 
 	logged.Pod = pod.Meta.Name
-	logged.Command = act("logs", pod.Ref(), "--since", format(-2*time.Second), "--until", format(2*time.Second)).String()
+	logged.Command = act("logs", pod.Ref(), "--since", format(-2), "--until", format(2)).String()
 
 	return logged
 }

@@ -63,8 +63,9 @@ func (d *diagnosis) addPlainText() {
 	}
 
 	if len(fixes) > 0 {
+		const trust = ". If you trust the network, set encrypt = false in clusterd_network."
 		d.addProblem(newCause(d.object, api.ReasonNotEncrypted, "carries the traffic between some nodes as plain text",
-			human.Capitalize(strings.Join(fixes, "; "))+". If you trust the network, set encrypt = false in clusterd_network."))
+			human.Capitalize(strings.Join(fixes, "; "))+trust))
 	}
 }
 

@@ -46,7 +46,10 @@ func TestTeamLearnsThatItsJobWaitsForNode(t *testing.T) {
 		parseProblemObject(t, `pod c "spec":{"job":"other","node":"w2"}`),
 	}
 
-	got := newCluster(problemTime, objects...).Report().SelectProblems(func(r api.Ref) bool { return r.Namespace != "" })
+	got := newCluster(
+		problemTime,
+		objects...).Report().
+		SelectProblems(func(r api.Ref) bool { return r.Namespace != "" })
 	if len(got) != 1 || got[0].Object != api.Jobs.Ref("shop", "report") {
 		t.Errorf("got %+v, want one problem of the job report", got)
 	}

@@ -16,8 +16,12 @@ import (
 // does not serve it.
 func (d *diagnosis) diagnoseRoute(r *api.Route) {
 	c := d.cluster
-	services := c.findServices(r.Meta.Namespace, r.Effective.ServiceNames())
 	addresses, arePrivate := c.describeAddresses()
+
+	services := map[string]*api.Service{} // nil for those that do not exist
+	for _, name := range r.Effective.ServiceNames() {
+		services[name] = find(c, api.Services, r.Meta.Namespace, name)
+	}
 
 	d.summary = "serves " + r.Effective.URL() + " at " + addresses + describeApps(services)
 	if by := r.Effective.DelegatedBy; by != "" {
@@ -56,16 +60,6 @@ func (d *diagnosis) diagnoseRoute(r *api.Route) {
 	}
 }
 
-// findServices returns services by name, and nil for those that do not exist.
-func (c *Cluster) findServices(namespace string, names []string) map[string]*api.Service {
-	services := map[string]*api.Service{}
-	for _, name := range names {
-		services[name] = find(c, api.Services, namespace, name)
-	}
-
-	return services
-}
-
 // assessRoute adds why a route does not serve its requests. It has one problem for that, and the first of these wins:
 // its own declaration, the requests that fail, and a backend that is down, whose problem covers the route.
 func (d *diagnosis) assessRoute(r *api.Route, services map[string]*api.Service) {
@@ -81,6 +75,7 @@ func (d *diagnosis) assessRoute(r *api.Route, services map[string]*api.Service) 
 			if len(d.cluster.diagnose(services[problem.Object.Name]).pods) > 0 {
 				severity = api.StateProgressing // unless a pod has a worse cause
 			}
+
 		case api.ReasonNoReplicas, api.ReasonDeleting: // as declared
 		default:
 			fault = cmp.Or(fault, problem.Reason)

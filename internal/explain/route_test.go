@@ -74,7 +74,10 @@ func TestRoute(t *testing.T) {
 
 			inquiry := newInquiry()
 			inquiry.Edges = c.edges
-			node := &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Address: "10.0.0.1", PublicAddress: "203.0.113.1"}}
+			node := &api.Node{
+				Meta:   api.Meta{Name: "w1"},
+				Status: api.NodeStatus{Address: "10.0.0.1", PublicAddress: "203.0.113.1"},
+			}
 			x := ask(inquiry, route, web, node)
 
 			text := x.Summary

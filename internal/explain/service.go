@@ -39,7 +39,8 @@ func (d *diagnosis) diagnoseService(s *api.Service) {
 			"Raise replicas of the app. To see who has changed it: "+
 				inNamespace("clusterd changes app/"+s.Spec.App, s.Meta.Namespace)))
 	case st.Endpoints == 0:
-		d.setActivity(api.StateWaiting, st.Reason, cmp.Or(st.Message, "the app has no ready pod: connections are refused"))
+		const refused = "the app has no ready pod: connections are refused"
+		d.setActivity(api.StateWaiting, st.Reason, cmp.Or(st.Message, refused))
 
 		if api.Deref(s.Effective.AllPorts) && st.Reason == api.ReasonPodsNotReady {
 			d.addToSummary("Until a pod is ready, connections go to the running pods, but requests of routes do not")

@@ -229,7 +229,10 @@ func TestWaitingCanaryHidesNoFailure(t *testing.T) {
 }
 
 func TestPausedNamespaceSaysSinceWhenAndHowToResume(t *testing.T) {
-	namespace := parseProblemObject(t, `namespace shop "status":{"pause":{"phase":"paused","since":"2026-03-02T12:00:00Z"}}`)
+	namespace := parseProblemObject(
+		t,
+		`namespace shop "status":{"pause":{"phase":"paused","since":"2026-03-02T12:00:00Z"}}`,
+	)
 	report := newCluster(problemTime, namespace).Report()
 
 	if s := report.States; len(s) != 1 || s[0].State != api.StatePaused || !s[0].Since.Equal(problemTime) {

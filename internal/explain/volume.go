@@ -103,7 +103,8 @@ func (d *diagnosis) assessData(v *api.Volume) {
 	}
 
 	if max(space, inodes) >= api.VolumeFullPercent {
-		d.addProblemOf(full, func(f api.Finding) bool { return f.Reason == full.Reason || f.Reason == api.ReasonVolumeSize })
+		isOfSpace := func(f api.Finding) bool { return f.Reason == full.Reason || f.Reason == api.ReasonVolumeSize }
+		d.addProblemOf(full, isOfSpace)
 	}
 }
 
@@ -140,6 +141,8 @@ func (d *diagnosis) assessBackups(v *api.Volume) {
 			Detail:  run.Message,
 		})
 	case now.Sub(dueAt) > backupGrace && !isCatchingUp:
-		d.addProblem(api.Finding{Reason: api.ReasonBackupOverdue, Since: dueAt, Message: "has missed a scheduled backup"})
+		d.addProblem(
+			api.Finding{Reason: api.ReasonBackupOverdue, Since: dueAt, Message: "has missed a scheduled backup"},
+		)
 	}
 }

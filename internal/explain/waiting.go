@@ -97,7 +97,8 @@ func ListCheckWarnings(c *api.RolloutChecks) (warnings []string) {
 // waits for them. And a service that is missing is no failure yet, because the same apply may create it.
 func SelectForApply(x *api.Explanation) {
 	x.Causes = slices.DeleteFunc(x.Causes, func(c api.Finding) bool {
-		isOfBackend := c.Pod != "" || c.Node != "" || c.Object.Kind == api.Apps.Name || c.Object.Kind == api.Volumes.Name
+		kind := c.Object.Kind
+		isOfBackend := c.Pod != "" || c.Node != "" || kind == api.Apps.Name || kind == api.Volumes.Name
 		isHarmless := c.Severity == api.StateDegraded || c.Severity == api.SeverityNotice && isOfBackend
 		// A problem that has no cause is about the route before this apply.
 		isOutdated := c.Severity == api.StateFailing && c.CoveredBy == c.ID()

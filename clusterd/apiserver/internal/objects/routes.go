@@ -21,7 +21,7 @@ var (
 	}
 	versionParams = []httpapi.Param{
 		digestParam,
-		{Name: "accept", Doc: "Undone image that the write may bring back, such as image/shop:1.5. It may be repeated."},
+		{Name: "accept", Doc: "Undone image that the write may bring back, such as image/shop:1. It may be repeated."},
 		{Name: "images", Doc: "resolve: resolve the image tags of an app or job again."},
 		{Name: "rollout", Doc: "Number of the earlier rollout of an app or job that the write restores."},
 	}
