@@ -120,7 +120,7 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 }
 
 // storedNames has the fields that were renamed in Go. Their JSON names are stored, and must stay.
-var storedNames = map[string]string{
+var storedNames = map[string]string{"RootCause": "cause",
 	"HoldPorts":         "wake_ports",
 	"InconclusiveSince": "suspect_since",
 	"Unexposed":         "withheld",
