@@ -120,9 +120,10 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 }
 
 // storedNames has the fields that were renamed in Go. Their JSON names are stored, and must stay.
-var storedNames = map[string]string{"RootCause": "cause",
+var storedNames = map[string]string{
 	"HoldPorts":         "wake_ports",
 	"InconclusiveSince": "suspect_since",
+	"RootCause":         "cause",
 	"Unexposed":         "withheld",
 	"Warning":           "doubt",
 }
