@@ -50,7 +50,9 @@ func TestAccessWarnings(t *testing.T) {
 				Meta:      meta,
 				Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}},
 			}
-			checkWarning(t, why(route, web, b.App, b.Namespace), c.public)
+			x := why(route, web, b.App, b.Namespace)
+			SelectForApply(&x)
+			checkWarning(t, x, c.public)
 
 			web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}
 			checkWarning(t, why(web, b.App, b.Namespace), c.public)

@@ -97,8 +97,9 @@ func ListCheckWarnings(c *api.RolloutChecks) (warnings []string) {
 // waits for them. And a service that is missing is no failure yet, because the same apply may create it.
 func SelectForApply(x *api.Explanation) {
 	x.Causes = slices.DeleteFunc(x.Causes, func(c api.Finding) bool {
-		kind := c.Object.Kind
-		isOfBackend := c.Pod != "" || c.Node != "" || kind == api.Apps.Name || kind == api.Volumes.Name
+		// The access rules of an app or its namespace may refuse the route's own requests.
+		isOfApp := slices.Contains([]string{api.Apps.Name, api.Volumes.Name, api.Namespaces.Name}, c.Object.Kind)
+		isOfBackend := c.Pod != "" || c.Node != "" || isOfApp && c.Reason != api.ReasonAccessDenied
 		isHarmless := c.Severity == api.StateDegraded || c.Severity == api.SeverityNotice && isOfBackend
 		// A problem that has no cause is about the route before this apply.
 		isOutdated := c.Severity == api.StateFailing && c.CoveredBy == c.ID()
