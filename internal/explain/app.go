@@ -163,8 +163,9 @@ func (d *diagnosis) addPrimary(a *api.App) {
 // isHeld reports whether the rollout of an app waits until a user promotes or aborts its canary.
 func isHeld(a *api.App) bool {
 	ro := a.Status.Rollout
-	return ro.Phase == api.RolloutInProgress && !ro.HeldSince.IsZero() &&
-		api.Deref(a.Effective.Update).AutoPromote == ""
+	isManual := api.Deref(a.Effective.Update).AutoPromote == ""
+
+	return ro.Phase == api.RolloutInProgress && !ro.HeldSince.IsZero() && isManual
 }
 
 // addCanary adds that a canary waits for a user, and what speaks against it. It follows the problems of the app.
