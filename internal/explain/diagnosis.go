@@ -198,6 +198,7 @@ func (d *diagnosis) add(severity string, f api.Finding) {
 			d.causes[i].Message = f.Message
 		}
 
+		// Of several pods on a dead node, only a later one may need its confirm-off.
 		if d.causes[i].Fix == "" {
 			d.causes[i].Advice = f.Advice
 		}

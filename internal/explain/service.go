@@ -86,6 +86,7 @@ func (d *diagnosis) addBackend(s *api.Service, app *diagnosis) {
 
 		switch {
 		case f.Object.Kind == api.Apps.Name && !isOfMain && f.Severity != api.StateWaiting: // such as a rollback
+		// A canary that waits refuses nobody, and failed requests may be those of another route.
 		case f.Reason == api.ReasonCanaryHeld || f.Reason == api.ReasonRequestsFailed && f.Pod == "":
 		case isRefused:
 			d.include(f.Severity, f)
